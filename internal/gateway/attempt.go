@@ -19,6 +19,8 @@ type attempt struct {
 	head head
 	// declares says that trailers may follow by the names in the head.
 	declares bool
+	// bodyAttached records that the request body is being, or has been, written to c.
+	bodyAttached bool
 	// begun says that something of a response came.
 	begun bool
 	// heard and answers are how often its instance had been heard, and its group
@@ -138,15 +140,14 @@ func (a *attempt) exchange() error {
 		return err
 	}
 	x.writeHead(c)
-	expect := x.expects() && !x.body.started
-	if !expect {
+	if !x.expects() || x.body.started {
 		if err := a.send(); err != nil {
 			return err
 		}
 	} else if err := c.bw.Flush(); err != nil {
 		return err
 	}
-	h, err := a.answer(expect)
+	h, err := a.answer()
 	if err != nil {
 		return err
 	}
@@ -161,9 +162,15 @@ func (a *attempt) exchange() error {
 	return a.respond(f)
 }
 
-// send lets the body follow the head.
+// send starts writing the request body. Later calls do nothing: the instance would parse a second
+// copy as part of the body, or as another request.
 func (a *attempt) send() error {
+	if a.bodyAttached {
+		return nil
+	}
+	a.bodyAttached = true
 	x := a.x
+	x.body.start()
 	if x.body.src != nil {
 		// The response's deadline is the only one: a long upload is no failure.
 		if err := a.c.tcp.SetWriteDeadline(time.Time{}); err != nil {
@@ -174,14 +181,14 @@ func (a *attempt) send() error {
 }
 
 // answer reads the head of the final response, and forwards informational ones.
-func (a *attempt) answer(expect bool) (head, error) {
+func (a *attempt) answer() (head, error) {
 	x, c := a.x, a.c
-	if expect {
-		if err := a.awaitContinue(); err != nil {
-			return head{}, err
-		}
-	}
 	for range maxInforms + 1 {
+		if !a.bodyAttached {
+			if err := a.awaitContinue(); err != nil {
+				return head{}, err
+			}
+		}
 		if _, err := c.br.Peek(1); err != nil {
 			return head{}, noAnswer(err)
 		}
@@ -193,12 +200,8 @@ func (a *attempt) answer(expect bool) (head, error) {
 		}
 		switch {
 		case h.status == http.StatusContinue:
-			if expect {
-				x.body.start()
-				if err := a.send(); err != nil {
-					return head{}, err
-				}
-				expect = false
+			if err := a.send(); err != nil {
+				return head{}, err
 			}
 		case h.status < 200 && h.status != http.StatusSwitchingProtocols:
 			x.inform(h)
@@ -209,8 +212,7 @@ func (a *attempt) answer(expect bool) (head, error) {
 	return head{}, fmt.Errorf("%w: it sent more than %d informational responses", errMalformed, maxInforms)
 }
 
-// awaitContinue gives an instance a second to ask for the body; one that says
-// nothing is sent it.
+// awaitContinue waits up to continueWait for a response, and sends the body if none arrives.
 func (a *attempt) awaitContinue() error {
 	x, c := a.x, a.c
 	if err := c.tcp.SetReadDeadline(earlier(x.by, time.Now().Add(continueWait))); err != nil {
@@ -223,7 +225,6 @@ func (a *attempt) awaitContinue() error {
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return noAnswer(err)
 	}
-	x.body.start()
 	return a.send()
 }
 
