@@ -11,7 +11,6 @@
 package registry
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 )
@@ -52,17 +51,25 @@ type Instance struct {
 	Missing int `json:"missing,omitempty"`
 }
 
-// Registry is every row, by instance and by service.
+// Registry holds all instances. It is indexed so that the cost of a query depends on the size of
+// its result.
 type Registry struct {
-	rows     map[string]*Instance            // :: instance → row
-	services map[string]map[string]*Instance // :: service → instance → row
-	handles  map[uint32]*Instance            // :: handle → row
+	rows     map[string]*Instance // by ID
+	handles  map[uint32]*Instance
+	gone     map[string]*Instance // instances with Gone set, by ID
+	services index
+	hosts    index            // instances of source Host, by host
+	sources  map[Source]index // by source, then by service
 	next     uint32
 }
 
 // New makes a registry whose first handle is the one after last.
 func New(last uint32) *Registry {
-	return &Registry{rows: map[string]*Instance{}, services: map[string]map[string]*Instance{}, handles: map[uint32]*Instance{}, next: last + 1}
+	return &Registry{
+		rows: map[string]*Instance{}, handles: map[uint32]*Instance{}, gone: map[string]*Instance{},
+		services: index{}, hosts: index{}, sources: map[Source]index{},
+		next: last + 1,
+	}
 }
 
 // Handle of an instance, and its service; 0 is nobody's. It is for who asks about
@@ -91,24 +98,30 @@ func (r *Registry) ByHandle(h uint32) (Instance, bool) {
 }
 
 // Of are a service's rows, by identity.
-func (r *Registry) Of(service string) []Instance {
-	out := make([]Instance, 0, len(r.services[service]))
-	for _, x := range r.services[service] {
-		out = append(out, *x)
-	}
-	slices.SortFunc(out, func(a, b Instance) int { return cmp.Compare(a.ID, b.ID) })
-	return out
+func (r *Registry) Of(service string) []Instance { return sortedCopy(r.services[service]) }
+
+// OnHost returns the instances that a host reported, sorted by ID.
+func (r *Registry) OnHost(host string) []Instance { return sortedCopy(r.hosts[host]) }
+
+// Gone returns the instances that have ended but are not removed yet, sorted by ID.
+func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
+
+// Hosts returns the names of the hosts that have instances, sorted.
+func (r *Registry) Hosts() []string { return slices.Sorted(maps.Keys(r.hosts)) }
+
+// Only reports whether a service has instances and all of them come from the source.
+func (r *Registry) Only(service string, source Source) bool {
+	n := len(r.sources[source][service])
+	return n > 0 && n == len(r.services[service])
 }
 
-// Only reports whether a service has rows, all of them of one source. It takes
-// no copies, and ends at the first row of another source.
-func (r *Registry) Only(service string, source Source) bool {
-	for _, x := range r.services[service] {
-		if x.Source != source {
-			return false
-		}
+// ServicesFrom returns the names of the services with an instance from any of the sources, sorted.
+func (r *Registry) ServicesFrom(sources ...Source) (names []string) {
+	for _, source := range sources {
+		names = slices.AppendSeq(names, maps.Keys(r.sources[source]))
 	}
-	return len(r.services[service]) > 0
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // Services names every service that has rows, sorted.
@@ -131,21 +144,29 @@ func (r *Registry) Put(x Instance) (Instance, bool) {
 		if *was == x {
 			return x, false
 		}
-		if was.Service != x.Service { // an identity never moves; the new word wins
-			r.Remove(x.ID)
-		}
+		r.Remove(x.ID)
 	case x.Handle == 0:
 		x.Handle, r.next = r.next, r.next+1
 	default:
 		r.next = max(r.next, x.Handle+1)
 	}
-	row := &x
-	r.rows[x.ID], r.handles[x.Handle] = row, row
-	if r.services[x.Service] == nil {
-		r.services[x.Service] = map[string]*Instance{}
-	}
-	r.services[x.Service][x.ID] = row
+	r.insert(x)
 	return x, true
+}
+
+func (r *Registry) insert(x Instance) {
+	r.rows[x.ID], r.handles[x.Handle] = &x, &x
+	r.services.add(x.Service, &x)
+	if r.sources[x.Source] == nil {
+		r.sources[x.Source] = index{}
+	}
+	r.sources[x.Source].add(x.Service, &x)
+	if x.Source == Host {
+		r.hosts.add(x.Host, &x)
+	}
+	if x.Gone {
+		r.gone[x.ID] = &x
+	}
 }
 
 // Remove forgets a row. Its identity and its handle are not used again.
@@ -156,8 +177,8 @@ func (r *Registry) Remove(id string) {
 	}
 	delete(r.rows, id)
 	delete(r.handles, x.Handle)
-	delete(r.services[x.Service], id)
-	if len(r.services[x.Service]) == 0 {
-		delete(r.services, x.Service)
-	}
+	delete(r.gone, id)
+	r.services.remove(x.Service, id)
+	r.sources[x.Source].remove(x.Service, id)
+	r.hosts.remove(x.Host, id)
 }

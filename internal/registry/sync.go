@@ -1,9 +1,6 @@
 package registry
 
-import (
-	"cmp"
-	"slices"
-)
+import "slices"
 
 // Listing is one answer of a source about all that it is the authority of: a
 // host about its processes, a lease service about its leases.
@@ -44,33 +41,39 @@ func (r *Registry) Sync(l Listing, explained func(Instance) bool) Synced {
 			out.Changed = append(out.Changed, row)
 		}
 	}
-	for _, service := range r.Services() {
-		missing, all := r.missing(service, l, listed)
+	for _, group := range r.covered(l) {
+		var missing []Instance
+		for _, x := range group {
+			if !listed[x.ID] {
+				missing = append(missing, *x)
+			}
+		}
 		unexplained := slices.DeleteFunc(slices.Clone(missing), explained)
-		hold := len(unexplained)*1000 > heldShare*all
+		hold := len(unexplained)*1000 > heldShare*len(group)
 		for _, x := range missing {
 			r.absent(x, hold && !explained(x), l.Again, &out)
 		}
 	}
-	byID := func(a, b Instance) int { return cmp.Compare(a.ID, b.ID) }
-	slices.SortFunc(out.Gone, byID)
-	slices.SortFunc(out.Held, byID)
+	slices.SortFunc(out.Gone, compareID)
+	slices.SortFunc(out.Held, compareID)
 	return out
 }
 
-// missing are the instances that the listing is the authority of and lacks,
-// and how many of the service it is the authority of.
-func (r *Registry) missing(service string, l Listing, listed map[string]bool) (missing []Instance, all int) {
-	for _, x := range r.Of(service) {
-		if x.Source != l.Source || l.Host != "" && x.Host != l.Host || x.Gone {
-			continue
-		}
-		all++
-		if !listed[x.ID] {
-			missing = append(missing, x)
+// covered returns the running instances that the listing is expected to contain, by service.
+func (r *Registry) covered(l Listing) map[string][]*Instance {
+	groups := r.sources[l.Source]
+	if l.Host != "" {
+		groups = index{l.Host: r.hosts[l.Host]}
+	}
+	out := map[string][]*Instance{}
+	for _, group := range groups {
+		for _, x := range group {
+			if !x.Gone {
+				out[x.Service] = append(out[x.Service], x)
+			}
 		}
 	}
-	return missing, all
+	return out
 }
 
 // absent notes that an instance was not listed: it is gone, or held.
