@@ -19,8 +19,9 @@ type Lead interface {
 	Routes() ([]view.Route, uint64)
 	// RoutesChanged is closed at the next change of any of them.
 	RoutesChanged() <-chan struct{}
-	// Sequence of the store that has been seen.
-	Sequence() uint64
+	// Sequence returns a store sequence that advances whenever a document of one of the kinds
+	// changes.
+	Sequence(kinds ...string) uint64
 	// Knows says whether any record of the service is left.
 	Knows(service string) bool
 	// Lives says that the service is wanted: it is there, and not being deleted.
@@ -53,10 +54,7 @@ func (b beside) Routes() ([]view.Route, uint64) { return b.t.mirror.fold() }
 func (b beside) RoutesChanged() <-chan struct{} { return b.t.mirror.routesChanged() }
 
 // Sequence implements Lead.
-func (b beside) Sequence() uint64 {
-	at, _ := b.t.mirror.reached()
-	return at
-}
+func (b beside) Sequence(kinds ...string) uint64 { return b.t.mirror.lastChange(kinds) }
 
 // Knows implements Lead.
 func (b beside) Knows(service string) bool { return !b.t.mirror.snapshot(service).Empty() }

@@ -20,6 +20,8 @@ type mirror struct {
 	sequence uint64
 	// routesAt is the sequence of the last commit that touched any routes record.
 	routesAt uint64
+	loadedAt uint64                                  // sequence of the last load
+	kindAt   map[string]uint64                       // sequence of the last commit to each kind
 	services map[string]*service.Snapshot            // :: service name → snapshot; replaced, never edited
 	gateways map[string]service.Doc[service.Gateway] // :: gateway name → member
 	hosts    map[string]service.Doc[service.Host]    // :: host name → member
@@ -34,6 +36,7 @@ type mirror struct {
 func newMirror(digestKey string) *mirror {
 	return &mirror{
 		digestKey: digestKey,
+		kindAt:    map[string]uint64{},
 		services:  map[string]*service.Snapshot{},
 		gateways:  map[string]service.Doc[service.Gateway]{},
 		hosts:     map[string]service.Doc[service.Host]{},
@@ -61,7 +64,8 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	for _, d := range documents {
 		e.put(d)
 	}
-	m.sequence = sequence
+	m.sequence, m.loadedAt = sequence, sequence
+	clear(m.kindAt)
 	m.routesLocked(sequence)
 	m.doneLocked(e)
 }
@@ -78,6 +82,7 @@ func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 		routes = routes || change.Kind == service.KindRoutes
 		members = members || change.Kind == service.KindGateway
 		hosts = hosts || change.Kind == service.KindHost
+		m.kindAt[change.Kind] = c.Sequence
 		e.drop(change.Key)
 		if !change.Deleted {
 			e.put(change.Document)
@@ -176,6 +181,17 @@ func (m *mirror) reached() (uint64, <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.sequence, m.changed
+}
+
+// lastChange returns the last sequence at which a document of one of the kinds may have changed.
+func (m *mirror) lastChange(kinds []string) uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	at := m.loadedAt
+	for _, kind := range kinds {
+		at = max(at, m.kindAt[kind])
+	}
+	return at
 }
 
 // members of the gateways, by name.

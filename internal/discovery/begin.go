@@ -60,8 +60,7 @@ type term struct {
 	externalsAt uint64                          // sequence at which external services were read
 	words       map[string]service.Word         // :: instance → what it says about itself
 	details     map[string]string               // :: instance → why it is not live, as its host sees it
-	synced      int64                           // tick of the last listing
-	changed     <-chan struct{}                 // of the hosts
+	hostCache   map[string]*cachedHost          // by host name
 	answers     map[string]answered             // :: host → its last answer that counted as another
 	readAt      uint64                          // sequence at which contracts were read
 	routesAt    uint64                          // sequence at which routes were read
@@ -94,6 +93,7 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 		contracts: map[string]eligibility.Contract{}, governed: map[string]service.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{}, handles: map[string]uint32{},
 		known: map[string]bool{}, ended: map[string]int64{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, words: map[string]service.Word{}, answers: map[string]answered{}, details: map[string]string{}, renewed: map[string]int64{}, unroutedAs: map[string][]string{},
 	}
+	t.hostCache = map[string]*cachedHost{}
 	t.detection.begin(p.detected)
 	t.records = newRecords(l, p.log, t.living)
 	for {

@@ -11,7 +11,7 @@ import (
 // readContracts reads what services declare, where the store changed since. A
 // contract that cannot be read, or is dangerous, is as none.
 func (t *term) readContracts(ctx context.Context) bool {
-	at := t.lead.Sequence()
+	at := t.lead.Sequence(service.KindContract, service.KindGovernance)
 	t.mu.Lock()
 	same := at == t.readAt && at != 0
 	t.mu.Unlock()

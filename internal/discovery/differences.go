@@ -54,13 +54,19 @@ type Difference struct {
 // Runtime compares what the authorities say with the registry, row by row.
 // False says that nothing is known: this control does not lead.
 func (p *Plane) Runtime() (sources []SourceState, differences []Difference, observing bool) {
+	return p.compareSources(false)
+}
+
+// compareSources implements Runtime. With useCache, it skips the comparison for hosts that are
+// known to match the registry.
+func (p *Plane) compareSources(useCache bool) (sources []SourceState, differences []Difference, observing bool) {
 	t := p.current()
 	if t == nil {
 		return nil, nil, false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	sources, differences = t.compareHosts()
+	sources, differences = t.compareHosts(useCache)
 	for _, compare := range []func() ([]SourceState, []Difference){t.compareLeases, t.compareExternals} {
 		s, d := compare()
 		sources, differences = append(sources, s...), append(differences, d...)
@@ -69,25 +75,27 @@ func (p *Plane) Runtime() (sources []SourceState, differences []Difference, obse
 }
 
 // compareHosts compares each host's listing with the rows of that host.
-func (t *term) compareHosts() (sources []SourceState, out []Difference) {
-	rows := map[string][]registry.Instance{} // :: host → its rows
-	for _, name := range t.reg.Services() {
-		for _, x := range t.reg.Of(name) {
-			if x.Source == registry.Host {
-				rows[x.Host] = append(rows[x.Host], x)
+func (t *term) compareHosts(useCache bool) (sources []SourceState, out []Difference) {
+	attached := map[string]bool{}
+	for _, h := range t.p.cfg.Hosts.States() {
+		attached[h.Name] = true
+		s := SourceState{Source: registry.Host, Name: h.Name, Lag: h.Silent, Heard: h.Reported}
+		if c := t.cached(h); useCache && c != nil {
+			s.Listed, s.Registered = c.running, c.running
+		} else {
+			rows := t.reg.OnHost(h.Name)
+			s.Listed, s.Registered = running(h), present(rows)
+			if h.Reported {
+				out = append(out, t.compareHost(h, rows)...)
 			}
 		}
-	}
-	for _, h := range t.p.cfg.Hosts.States() {
-		s := SourceState{Source: registry.Host, Name: h.Name, Lag: h.Silent, Heard: h.Reported, Listed: running(h), Registered: present(rows[h.Name])}
 		sources = append(sources, s)
-		if h.Reported {
-			out = append(out, t.compareHost(h, rows[h.Name])...)
-		}
-		delete(rows, h.Name)
 	}
-	for name, left := range rows { // known by the store, and not heard since this control leads
-		sources = append(sources, SourceState{Source: registry.Host, Name: name, Registered: present(left)})
+	for _, name := range t.reg.Hosts() {
+		if !attached[name] { // known only from the store
+			n := present(t.reg.OnHost(name))
+			sources = append(sources, SourceState{Source: registry.Host, Name: name, Registered: n})
+		}
 	}
 	slices.SortFunc(sources, func(a, b SourceState) int { return cmp.Compare(a.Name, b.Name) })
 	slices.SortStableFunc(out, func(a, b Difference) int {

@@ -100,7 +100,7 @@ func (t *term) declarationLag() time.Duration {
 
 // rowsOf are the rows of one source that are not gone.
 func (t *term) rowsOf(source registry.Source) (all []registry.Instance) {
-	for _, name := range t.reg.Services() {
+	for _, name := range t.reg.ServicesFrom(source) {
 		for _, x := range t.reg.Of(name) {
 			if x.Source == source && !x.Gone {
 				all = append(all, x)

@@ -27,7 +27,7 @@ type ExternalEndpoint struct {
 // readExternals takes in what people declared, where the store changed since. What
 // is taken back is gone: the document explains it.
 func (t *term) readExternals(ctx context.Context) bool {
-	at := t.lead.Sequence()
+	at := t.lead.Sequence(service.KindExternal)
 	t.mu.Lock()
 	same := at == t.externalsAt && at != 0
 	t.mu.Unlock()
@@ -70,6 +70,5 @@ func (t *term) readExternals(ctx context.Context) bool {
 	return true
 }
 
-// external reports whether a service is somebody else's. It is asked for each
-// instance in each second.
+// external reports whether a service is somebody else's.
 func (t *term) external(name string) bool { return t.reg.Only(name, registry.External) }

@@ -203,7 +203,7 @@ func (p *Plane) Deregister(by, id string) error {
 // leases ends those that were not renewed, and lets go of who is gone.
 func (t *term) leases() {
 	now := t.eval.Now() + 1
-	for _, name := range t.reg.Services() {
+	for _, name := range t.reg.ServicesFrom(registry.Lease) {
 		rows := slices.DeleteFunc(t.reg.Of(name), func(x registry.Instance) bool { return x.Source != registry.Lease || x.Gone })
 		ended := 0
 		for _, x := range rows {
@@ -243,7 +243,7 @@ func (t *term) pass(x registry.Instance, age, lapse int64) {
 // unrouted gives services that no deployment routes a view of all that they
 // have.
 func (t *term) unrouted() {
-	for _, name := range t.reg.Services() {
+	for _, name := range t.reg.ServicesFrom(registry.Lease, registry.External) {
 		if t.lead.Knows(name) {
 			continue
 		}

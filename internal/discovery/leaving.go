@@ -23,6 +23,7 @@ func (p *Plane) Withdraw(service string, instances []string) {
 			continue
 		}
 		t.leaving[id] = t.eval.Now()
+		delete(t.hostCache, row.Host)
 		if !row.Gone && !row.Terminating {
 			row.Terminating = true
 			row, _ = t.reg.Put(row)
@@ -51,7 +52,8 @@ func (t *term) leaves(id string) bool {
 // stay forgets who was to leave and did not.
 func (t *term) stay(now int64) {
 	for id, since := range t.leaving {
-		if _, known := t.reg.Get(id); !known || now-since > leavingFor {
+		if x, known := t.reg.Get(id); !known || now-since > leavingFor {
+			delete(t.hostCache, x.Host)
 			delete(t.leaving, id)
 		}
 	}

@@ -37,7 +37,7 @@ func (c *runtimeCollector) Describe(ch chan<- *prometheus.Desc) {
 // Collect is part of prometheus.Collector.
 func (c *runtimeCollector) Collect(ch chan<- prometheus.Metric) {
 	t := c.p.current()
-	sources, differences, observing := c.p.Runtime()
+	sources, differences, observing := c.p.compareSources(true)
 	if t == nil || !observing {
 		return
 	}

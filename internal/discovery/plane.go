@@ -31,7 +31,9 @@ import (
 
 // Hosts tells what runs, by the word of those who run it.
 type Hosts interface {
-	// States is every host since the leader started, with its instances.
+	// States returns every host seen since the leader started, with its instances. The result must
+	// not be modified afterwards. Returning the same Instances slice for an unchanged host saves
+	// comparing its elements.
 	States() []service.HostState
 	// Changed is closed at the next change of States.
 	Changed() <-chan struct{}
@@ -47,8 +49,9 @@ type Lead interface {
 	Routes() ([]view.Route, uint64)
 	// RoutesChanged is closed at the next change of any of them; nil is never.
 	RoutesChanged() <-chan struct{}
-	// Sequence of the store that has been seen.
-	Sequence() uint64
+	// Sequence returns a store sequence that advances whenever a document of one of the kinds
+	// changes.
+	Sequence(kinds ...string) uint64
 	// Knows says whether any record of the service is left.
 	Knows(service string) bool
 	// Lives says that the service is wanted: it is there, and not being deleted.

@@ -169,7 +169,7 @@ func (l *lead) Routes() ([]view.Route, uint64) {
 
 func (l *lead) RoutesChanged() <-chan struct{} { return nil }
 
-func (l *lead) Sequence() uint64 {
+func (l *lead) Sequence(...string) uint64 {
 	_, at, err := l.store.List(context.Background(), service.KindContract)
 	if err != nil {
 		return 0

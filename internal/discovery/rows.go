@@ -23,28 +23,13 @@ const (
 // is by their word.
 func (t *term) hosts() {
 	now := t.eval.Now() + 1
-	list := now-t.synced >= relistEvery
-	select { // whether something changed; a closed channel is replaced
-	case <-t.changed:
-		list = true
-	default:
-		list = list || t.changed == nil
+	states := t.p.cfg.Hosts.States()
+	listed := make(hostListings, len(states))
+	for _, h := range states {
+		listed[h.Name] = h.Instances
+		t.applyHost(h, now)
 	}
-	if list {
-		t.changed, t.synced = t.p.cfg.Hosts.Changed(), now
-	}
-	listed := map[string]bool{} // :: instance → its host names it
-	for _, h := range t.p.cfg.Hosts.States() {
-		if h.Reported && list {
-			t.sync(h, now)
-		}
-		for _, i := range h.Instances {
-			listed[i.ID] = true
-			if h.Connected && h.Reported && h.Silent <= fresh {
-				t.self(h.Name, i)
-			}
-		}
-	}
+	t.endRetired(listed)
 	t.forgetEnded(listed, now)
 	t.dropped()
 }
@@ -117,6 +102,10 @@ func (t *term) enter(x registry.Instance) {
 	if !t.known[x.Service] {
 		t.contract(x.Service)
 	}
+	if !x.Gone {
+		delete(t.ended, x.ID)
+	}
+	delete(t.hostCache, x.Host)
 	t.handles[x.ID] = x.Handle
 	t.eval.Enter(x, nil)
 	t.know(x)
@@ -126,6 +115,7 @@ func (t *term) enter(x registry.Instance) {
 func (t *term) knowAll(name string) {
 	for _, x := range t.reg.Of(name) {
 		t.know(x)
+		delete(t.hostCache, x.Host) // self-reports depend on the contract
 	}
 }
 
@@ -134,6 +124,10 @@ func (t *term) knowAll(name string) {
 func (t *term) takeEnded() (out []Record) {
 	at := t.p.cfg.Now().UTC()
 	for _, h := range t.p.cfg.Hosts.States() {
+		if t.cached(h) != nil {
+			continue
+		}
+		delete(t.hostCache, h.Name)
 		for _, i := range h.Instances {
 			row, known := t.reg.Get(i.ID)
 			if i.State != service.InstanceExited || !known || row.Gone || row.Host != h.Name {
@@ -152,35 +146,44 @@ func (t *term) takeEnded() (out []Record) {
 	return out
 }
 
-// forgetEnded drops instances that are gone once no host speaks of them, and
-// those of hosts that a person retired.
-func (t *term) forgetEnded(listed map[string]bool, now int64) {
-	t.stay(now)
-	for _, name := range t.reg.Services() {
-		for _, x := range t.reg.Of(name) {
-			if !x.Gone && !listed[x.ID] && t.lead.Retired(x.Host) {
+// endRetired marks the instances of retired hosts as gone, unless the host still reports them.
+func (t *term) endRetired(listed hostListings) {
+	for _, host := range t.reg.Hosts() {
+		if !t.lead.Retired(host) {
+			continue
+		}
+		delete(t.hostCache, host)
+		for _, x := range t.reg.OnHost(host) {
+			if !x.Gone && !listed.contains(host, x.ID) {
 				x.Gone = true
 				t.reg.Put(x)
 				t.enter(x)
 			}
-			if !x.Gone || listed[x.ID] {
-				delete(t.ended, x.ID)
-				continue
-			}
-			switch since, is := t.ended[x.ID]; {
-			case !is:
-				t.ended[x.ID] = now
-			case now-since >= linger:
-				t.reg.Remove(x.ID)
-				t.records.unstage(x.ID)
-				t.eval.Leave(x.Handle)
-				t.ingest.Forget(x.Handle)
-				t.unfollow(x.ID)
-				delete(t.ended, x.ID)
-				delete(t.handles, x.ID)
-				delete(t.words, x.ID)
-				delete(t.details, x.ID)
-			}
+		}
+	}
+}
+
+// forgetEnded removes instances that are gone and that their host no longer reports.
+func (t *term) forgetEnded(listed hostListings, now int64) {
+	t.stay(now)
+	for _, x := range t.reg.Gone() {
+		if listed.contains(x.Host, x.ID) {
+			delete(t.ended, x.ID)
+			continue
+		}
+		switch since, is := t.ended[x.ID]; {
+		case !is:
+			t.ended[x.ID] = now
+		case now-since >= linger:
+			t.reg.Remove(x.ID)
+			t.records.unstage(x.ID)
+			t.eval.Leave(x.Handle)
+			t.ingest.Forget(x.Handle)
+			t.unfollow(x.ID)
+			delete(t.ended, x.ID)
+			delete(t.handles, x.ID)
+			delete(t.words, x.ID)
+			delete(t.details, x.ID)
 		}
 	}
 }

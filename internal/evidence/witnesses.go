@@ -104,6 +104,27 @@ func (in *Ingest) Seen(prober uint32) (failed, of int) {
 func (in *Ingest) Self(by, about uint32, s eligibility.Self) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+	in.self(by, about, &s)
+}
+
+// SelfReport is an instance's report about itself.
+type SelfReport struct {
+	Instance uint32 // handle
+	Self     eligibility.Self
+}
+
+// SelfReports records reports whose origin the caller has verified. It retains the slice, which
+// may be passed again but must not be modified.
+func (in *Ingest) SelfReports(reports []SelfReport) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for i := range reports {
+		r := &reports[i]
+		in.self(r.Instance, r.Instance, &r.Self)
+	}
+}
+
+func (in *Ingest) self(by, about uint32, s *eligibility.Self) {
 	o := in.instances.Get(about)
 	switch {
 	case o == nil:
@@ -117,7 +138,7 @@ func (in *Ingest) Self(by, about uint32, s eligibility.Self) {
 		in.discarded[OutOfRange]++
 	default:
 		in.touch(o)
-		o.self = &s
+		o.self = s
 	}
 }
 

@@ -35,6 +35,8 @@ type attached struct {
 	answers   uint64
 	instances map[string]told      // :: instance → what was told of it
 	ended     map[string]time.Time // :: instance that is told of no more → when its end was known
+	// snapshot caches instances and ended for [Snapshots]. Set it to nil when either changes.
+	snapshot *snapshot
 }
 
 // told is one instance, and when that was true.
@@ -112,6 +114,7 @@ func (s *Server) says(c *conn, room *pb.HostRoom, leaving *pb.HostLeaving) {
 	}
 	if a.left {
 		clear(a.instances)
+		a.snapshot = nil
 		c.end("")
 	}
 	s.changedLocked()
@@ -126,6 +129,7 @@ func (s *Server) report(c *conn, r *pb.HostReport) {
 		return
 	}
 	now := s.cfg.Now()
+	a.snapshot = nil
 	maps.DeleteFunc(a.ended, func(_ string, at time.Time) bool { return now.Sub(at) > endedFor })
 	if r.GetFull() {
 		a.forget(now)
@@ -178,24 +182,32 @@ func awayOf(list []*pb.CreditsAway) map[string]int {
 
 // States returns every host that has attached, ordered by name. LiveFor is as
 // of now while the host is heard: whatever ends it is reported at once.
-func (s *Server) States() []service.HostState {
+func (s *Server) States() []service.HostState { return s.list((*attached).state) }
+
+func (s *Server) list(state func(*attached, time.Time) service.HostState) []service.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Now()
 	out := make([]service.HostState, 0, len(s.hosts))
 	for _, name := range slices.Sorted(maps.Keys(s.hosts)) {
-		out = append(out, s.hosts[name].state(now))
+		out = append(out, state(s.hosts[name], now))
 	}
 	return out
 }
 
-func (a *attached) state(now time.Time) service.HostState {
-	st := service.HostState{
+// summary returns the host's state without Instances and Ended.
+func (a *attached) summary(now time.Time) service.HostState {
+	return service.HostState{
 		Host: a.host, Connected: a.conn != nil, Silent: now.Sub(a.heard), Reported: a.reported,
 		Leaving: a.leaving, Left: a.left, Free: a.room.GetFreeBytes(), Refuses: a.room.GetRefuses(),
-		Instances: make([]service.Instance, 0, len(a.instances)),
-		Answers:   a.answers, Ended: slices.Sorted(maps.Keys(a.ended)),
+		Answers: a.answers,
 	}
+}
+
+func (a *attached) state(now time.Time) service.HostState {
+	st := a.summary(now)
+	st.Instances = make([]service.Instance, 0, len(a.instances))
+	st.Ended = slices.Sorted(maps.Keys(a.ended))
 	until := now
 	if !st.Connected || st.Silent > trust {
 		until = a.heard
