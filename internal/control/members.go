@@ -26,6 +26,12 @@ func (c *Control) AdmitGateway(ctx context.Context, g service.GatewayState) (vie
 		return view.Epoch{}, err
 	}
 	t.heedTable(g)
+	// An earlier leader can only have published a later commit if the store has lost it.
+	if v := g.Serves; v.Incarnation == t.led.Epoch().Incarnation && v.Epoch < t.firstEpoch && v.Counter >= t.firstCommit {
+		if err := t.withholdRestoredRoutes(ctx, t.mirror.all()...); err != nil {
+			return view.Epoch{}, err
+		}
+	}
 	for {
 		old := t.mirror.member(g.Name)
 		next := service.Gateway{
@@ -103,6 +109,9 @@ func (t *term) heed(ctx context.Context, who string, kept view.Epoch) error {
 	}
 	t.c.alarm(alarmEpoch, fmt.Sprintf("%s has kept epoch %d of another leader, this one led with %d: the store is older than the world; the next epoch above is taken",
 		who, kept.Number, t.led.Epoch().Number))
+	if err := t.withholdRestoredRoutes(ctx, t.mirror.all()...); err != nil {
+		return err
+	}
 	if err := t.led.raise(ctx, kept.Number); err != nil {
 		return fmt.Errorf("cannot take an epoch above %d: %w", kept.Number, err)
 	}
@@ -336,6 +345,7 @@ func (t *term) watchMembers(ctx context.Context) {
 		t.enterAgain(ctx)
 		t.noteLost()
 		t.alarms()
+		t.releaseRestoredRoutes(ctx)
 		t.settleStore(ctx)
 		last = now
 		if now.Sub(recorded) >= recordEvery {

@@ -13,6 +13,7 @@ type metrics struct {
 	workers  prometheus.Gauge
 	failed   prometheus.Gauge
 	needs    prometheus.Gauge
+	withheld prometheus.Gauge
 	leads    prometheus.Gauge
 	sagas    *prometheus.CounterVec
 	repairs  *prometheus.CounterVec
@@ -34,12 +35,13 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		workers:  gauge("workers", "Services with work in hand."),
 		failed:   gauge("failing_services", "Services whose work failed and waits to be tried again."),
 		needs:    gauge("needs_operator_services", "Services in a state that only a person can settle."),
+		withheld: gauge("restoring_services", "Services whose restored routes are withheld until their revisions are ready."),
 		leads:    gauge("leading", "1 while this control leads."),
 		sagas:    counter("saga_attempts_total", "Attempts by the state that they ended in.", "kind", "state"),
 		repairs:  counter("repairs_total", "Differences between records and world that were repaired.", "what"),
 	}
 	if r != nil {
-		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needs, m.leads, m.sagas, m.repairs)
+		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needs, m.withheld, m.leads, m.sagas, m.repairs)
 	}
 	return m
 }

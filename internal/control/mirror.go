@@ -267,7 +267,7 @@ func publishedRoute(s *service.Snapshot) (view.Route, bool) {
 	if s.Routes.Exists() {
 		r := s.Routes.Value.Plan
 		r.Sequence = s.Routes.Version
-		return r, true
+		return r, !s.Routes.Value.Withheld
 	}
 	r, known := s.StandInRoutes()
 	r.Sequence = brokenRoutes(s)

@@ -30,7 +30,7 @@ func (j *job) routesWrite(s *service.Snapshot, plan view.Route, sagaID, reason s
 // one commit. A group that no live instance polls is not published, except held.
 func (j *job) publish(ctx context.Context, r *saga.Run, plan view.Route) error {
 	s := j.snapshot()
-	if s.Routes.Exists() && service.SamePlan(s.Routes.Value.Plan, plan) {
+	if s.Routes.Exists() && !s.Routes.Value.Withheld && service.SamePlan(s.Routes.Value.Plan, plan) {
 		return nil
 	}
 	if rev := s.Unpolled(plan, j.world()); rev != "" {

@@ -31,6 +31,11 @@ func (j *job) repairRoutes(ctx context.Context, work service.Work) error {
 
 // repairSlots assigns again what hosts have lost, and gives them a moment to say so.
 func (j *job) repairSlots(ctx context.Context, work service.Work) error {
+	if s := j.snapshot(); len(s.Unrecorded(j.world())) > 0 {
+		if err := j.withholdRestoredRoutes(ctx, s); err != nil {
+			return err
+		}
+	}
 	rev := j.snapshot().Revision(work.Revision).Value
 	lost := rev.Lost(j.world())
 	if err := j.assign(ctx, nil, rev, lost); err != nil {

@@ -23,6 +23,9 @@ type term struct {
 	over   <-chan struct{} // closed when it ends
 	wait   sync.WaitGroup
 
+	// firstCommit and firstEpoch identify the commit that began this term.
+	firstCommit, firstEpoch uint64
+
 	clocks clocks
 	stops  stops
 
@@ -50,6 +53,7 @@ func (c *Control) lead(all context.Context, l lease) (*term, error) {
 	m := newMirror(c.cfg.DigestKey)
 	t := &term{
 		c: c, mirror: m, began: time.Now(), end: end, over: ctx.Done(), clocks: newClocks(),
+		firstCommit: l.version, firstEpoch: l.epoch.Number,
 		workers: map[string]bool{}, needs: map[string]string{}, pauses: map[string]held{},
 		absent: map[string]time.Duration{}, drifts: map[string]drift{}, wake: make(chan struct{}, 1),
 	}

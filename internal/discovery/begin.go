@@ -67,6 +67,7 @@ type term struct {
 	followed    uint64                          // routesAt as who waits for it was told
 	routed      map[string]view.Route           // :: service → its route, as the evaluator has it
 	turning     map[string]bool                 // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
+	unconfirmed map[string]bool                 // IDs of stored instances that no host has reported in this term
 	sealed      uint64
 	heldDrops   uint64           // instances whose drop from a listing was held
 	held        map[string]bool  // :: service → some of its instances are held so
@@ -184,6 +185,7 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 		t.know(row)
 		t.records.stage(row)
 	}
+	t.markUnconfirmed(rows)
 	evaluate.Rebuild(t.eval, rows, states, kept.Ticks)
 	t.restoreTrips(h.trips)
 	if at := t.eval.Now(); at < last { // the tail was lost: time went on without evidence

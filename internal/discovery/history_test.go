@@ -246,6 +246,7 @@ func TestATerminatingInstanceIsNotInTheFirstViewOfATerm(t *testing.T) {
 		r.hosts.edit(func() { r.hosts.away = true })
 		second := r.begin()
 		defer second.stop()
+		time.Sleep(confirmTimeout)
 		synctest.Wait()
 		v := second.View("s")
 		if v == nil || len(v.Endpoints) != 1 || v.Endpoints[0].ID != "i1" {

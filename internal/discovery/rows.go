@@ -65,9 +65,10 @@ func (t *term) sync(h service.HostState, now int64) {
 		if !known && slices.Contains(t.lead.Leaving(i.Service), i.Slot) {
 			t.leaving[i.ID] = now // told of late: an order to stop it may be on its way
 		}
+		delete(t.unconfirmed, i.ID)
 		l.Rows = append(l.Rows, t.row(h, i))
 	}
-	s := t.reg.Sync(l, func(x registry.Instance) bool { return x.Terminating || tells(h, x) })
+	s := t.reg.Sync(l, func(x registry.Instance) bool { return x.Terminating || t.unconfirmed[x.ID] || tells(h, x) })
 	for _, x := range append(s.Changed, s.Gone...) {
 		t.enter(x)
 	}

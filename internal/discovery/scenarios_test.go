@@ -161,6 +161,7 @@ func TestANewLeaderWhoseHostsAreSlowToAnswerPublishesWhatWasThere(t *testing.T) 
 		r.views = f
 		second := r.begin()
 		defer second.stop()
+		time.Sleep(confirmTimeout)
 		for range 60 {
 			time.Sleep(time.Second)
 			synctest.Wait()

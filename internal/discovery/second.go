@@ -192,6 +192,10 @@ func (t *term) publish(turn bool) (followed bool) {
 		}
 	}
 	for _, name := range t.eval.Touched() {
+		if t.deferFirstView(name) {
+			t.eval.Touch(name) // retry at the next publication
+			continue
+		}
 		p := t.eval.Publish(name, due(name))
 		if p.Changed {
 			t.p.cfg.Views.Publish(p.View, p.Nature)

@@ -28,6 +28,8 @@ func (e *explainer) next() string {
 		return fmt.Sprintf("next: %s is tried again at %s", name(r), e.clock(r.RetryAt))
 	case busy && r.Held != "":
 		return "next: nothing until a person lets it go on"
+	case e.s.Routes.Value.Withheld:
+		return "next: the restored routes are published when their instances are ready"
 	case len(e.needs) > 0:
 		return "next: nothing until an operator has settled what is named below"
 	}
@@ -95,6 +97,11 @@ func (e *explainer) routesAndCatalog() string {
 		return ""
 	}
 	published, want := e.s.Routes.Value.Plan, e.s.CatalogRoutes()
+	if e.s.Routes.Value.Withheld {
+		return fmt.Sprintf("The store was restored from a backup, and its routes (%s) are not ready. "+
+			"Clients keep using the running instances. If this lasts, check `fairlead logs %s` or deploy again.",
+			service.PlanText(published), e.s.Service)
+	}
 	if service.SamePlan(published, want) || len(published.Splits)+len(want.Splits) == 0 {
 		return ""
 	}
@@ -116,7 +123,7 @@ func (e *explainer) routesAndCatalog() string {
 
 func (e *explainer) gatewayAndRoutes(g service.KnownGateway) string {
 	nothing := !e.s.Routes.Exists() && !g.Orphans(e.s.Service)
-	if nothing || e.upToDate(g) && !g.Behind() {
+	if nothing || e.s.Routes.Value.Withheld || e.upToDate(g) && !g.Behind() {
 		return ""
 	}
 	serves, _ := held(g)

@@ -138,6 +138,9 @@ func (s *Snapshot) MayRoute(w *World) Reach {
 	if r, known := s.StandInRoutes(); known {
 		reach.add(r, "")
 	}
+	if s.Routes.Value.Withheld {
+		reach.add(s.cachedPlan(w), "")
+	}
 	for _, g := range w.Gateways {
 		floor, unknown := g.floorOf(s.Service, w)
 		if unknown {
@@ -210,6 +213,10 @@ func (s *Snapshot) Publish(plan view.Route, sagaID, reason string, w *World) Rou
 		return next
 	}
 	current := PublishedPlan{Sequence: s.Routes.Version, Plan: s.Routes.Value.Plan}
+	if s.Routes.Value.Withheld {
+		current.Plan = s.cachedPlan(w)
+		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
+	}
 	next.Earlier = append([]PublishedPlan{current}, s.kept(w)...)
 	return next
 }

@@ -172,6 +172,9 @@ type Routes struct {
 	// each with the sequence at which it was published. Pruned only when every
 	// known gateway serves and keeps a later one.
 	Earlier []PublishedPlan `json:"earlier,omitempty"`
+	// Withheld keeps Plan out of route tables and views after the store was restored from a
+	// backup. Clients use their cached routes and views until Plan's revisions are ready.
+	Withheld bool `json:"withheld,omitempty"`
 	// Saga that published it, and why.
 	Saga   string `json:"saga,omitempty"`
 	Reason string `json:"reason,omitempty"`

@@ -208,6 +208,9 @@ func (s *Snapshot) planRepairSlots(w *World) Work {
 		if !s.Catalog.Value.KeepsRunning(r.Value.Name) {
 			continue
 		}
+		if s.startBlocked(r.Value, w) {
+			continue
+		}
 		if lost := r.Value.Lost(w); len(lost) > 0 {
 			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s has no instance of slot %s", lost[0].Host, lost[0].ID)}
 		}
@@ -347,10 +350,17 @@ func (s *Snapshot) planStrays(w *World) Work {
 // Strays are running processes whose slot no revision has, seen for a while,
 // and which no gateway may route to.
 func (s *Snapshot) Strays(w *World) []Instance {
+	if s.Routes.Value.Withheld {
+		return nil
+	}
+	delay := StrayAfter
+	if s.startBlocked(s.Revision(Lead(s.Catalog.Value.Traffic)).Value, w) {
+		delay = 0 // requests are queued until the strays have stopped
+	}
 	var out []Instance
 	var reach *Reach
 	for _, i := range w.Of[s.Service] {
-		if i.State == InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < StrayAfter {
+		if i.State == InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < delay {
 			continue
 		}
 		if reach == nil {

@@ -1,0 +1,77 @@
+package service
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Unrecorded returns the running instances whose revision is not in the store. After a backup is
+// restored, these are the instances that were deployed since the backup.
+func (s *Snapshot) Unrecorded(w *World) []Instance {
+	return slices.DeleteFunc(s.unroutedInstances(w), func(i Instance) bool {
+		return s.Revision(i.Revision).Value.Owns(i)
+	})
+}
+
+// unroutedInstances returns the running instances outside the slots that the stored routes lead to.
+func (s *Snapshot) unroutedInstances(w *World) (out []Instance) {
+	for _, i := range w.Of[s.Service] {
+		routed := Names(s.Routes.Value.Plan, i.Revision) && s.asksFor(i)
+		if !routed && i.State != InstanceExited && !w.IsRetired(i.Host) {
+			out = append(out, i)
+		}
+	}
+	return out
+}
+
+// RestoreProgress is the leader's input to [Snapshot.RestorePending].
+type RestoreProgress struct {
+	// Elapsed is the time since the leader took over.
+	Elapsed time.Duration
+	// HostsReported is true once every host has reported its instances or is considered lost.
+	HostsReported bool
+	// Ready reports whether an instance can take traffic.
+	Ready func(Instance) bool
+}
+
+// RestorePending reports whether clients are better served by their cached routes and views than
+// by the routes of a restored store. All routed slots must be ready, or, after a revision's ready
+// timeout, at least one of its slots.
+func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
+	for _, split := range s.Routes.Value.Plan.Splits {
+		rev, ready := s.Revision(split.Revision).Value, 0
+		for _, slot := range rev.Slots {
+			if slices.ContainsFunc(rev.Processes(slot.ID, w), p.Ready) {
+				ready++
+			}
+		}
+		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.ReadyDeadline() {
+			continue
+		}
+		// An exclusive revision cannot become ready until the running one has stopped.
+		if !p.HostsReported || !rev.Exclusive() && len(s.unroutedInstances(w)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// cachedPlan approximates the lost route that gateways use while the stored one is withheld: it
+// may lead to any running revision. It only delays stops and is never published.
+func (s *Snapshot) cachedPlan(w *World) view.Route {
+	plan := view.Route{Service: s.Service}
+	for _, i := range w.Of[s.Service] {
+		if !Names(plan, i.Revision) {
+			plan.Splits = append(plan.Splits, view.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
+		}
+	}
+	return plan
+}
+
+// startBlocked reports whether restarting the lost slots of an exclusive revision could overlap
+// with a revision that was deployed after the backup.
+func (s *Snapshot) startBlocked(r Revision, w *World) bool {
+	return r.Exclusive() && len(r.Lost(w)) > 0 && (s.Routes.Value.Withheld || len(s.Unrecorded(w)) > 0)
+}
