@@ -21,6 +21,12 @@ type plan struct {
 	picks   map[string]pick // :: instance → as it is to be
 	moved   []string        // instances that others look at than before
 	changed []ProberRecord
+
+	dirty map[string]bool // IDs of targets that changed since the last plan
+	// partial limits spots and picks to the dirty targets. While no prober is at capacity, a
+	// target's probers do not depend on other targets, so the result equals that of a full plan.
+	partial   bool
+	saturated bool // a prober is at capacity in the result
 }
 
 // assigning computes the assignment whenever members or targets changed, has it
@@ -45,14 +51,16 @@ func (t *term) assign(ctx context.Context) (done bool) {
 		return true
 	}
 	p.compute()
+	if p.partial && p.saturated {
+		t.abandon(p)
+		return t.assign(ctx)
+	}
 	for part := range slices.Chunk(p.writes(), mostRecords) {
 		if err := t.lead.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
 				t.log.Warn("who looks at what is not recorded yet: the assignment before stands", "error", err)
 			}
-			t.mu.Lock()
-			t.probing.stale = true
-			t.mu.Unlock()
+			t.abandon(p)
 			return false
 		}
 	}
@@ -60,6 +68,14 @@ func (t *term) assign(ctx context.Context) (done bool) {
 	defer t.mu.Unlock()
 	t.install(p)
 	return true
+}
+
+// abandon discards a plan and makes the next one a full plan.
+func (t *term) abandon(p *plan) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.probing.stale = true
+	maps.Copy(t.probing.dirty, p.dirty)
 }
 
 // mostRecords of one commit; each may be as large as a full share of targets.
@@ -71,10 +87,9 @@ func (t *term) plan() *plan {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.probing
-	if !p.stale {
+	if !p.stale && len(p.dirty) == 0 {
 		return nil
 	}
-	p.stale = false
 	out := &plan{records: map[string]ProberRecord{}, kept: map[string]bool{}, version: p.version + 1, before: p.picks}
 	for _, m := range p.sorted() {
 		if m.Handle == 0 {
@@ -89,8 +104,14 @@ func (t *term) plan() *plan {
 	for _, name := range slices.Sorted(maps.Keys(p.forgetting)) {
 		out.forgot = append(out.forgot, erase(ProberRecord{Name: name}.key()))
 	}
-	for _, x := range p.targets {
-		if !x.over {
+	out.partial = !p.stale && !p.saturated && len(p.lookers) > 0 && slices.Equal(p.lookers, out.lookers)
+	out.dirty, p.dirty, p.stale = p.dirty, map[string]bool{}, false
+	ids := maps.Keys(p.targets)
+	if out.partial {
+		ids = maps.Keys(out.dirty)
+	}
+	for id := range ids {
+		if x := p.targets[id]; x != nil && !x.over {
 			out.spots = append(out.spots, spot{x.id, x.zone})
 		}
 	}
@@ -110,12 +131,26 @@ func (p *plan) compute() {
 		}
 	}
 	for _, s := range p.spots {
-		if was, is := p.before[s.id]; !is || !was.same(p.picks[s.id]) {
+		if was, is := p.before[s.id]; !is || p.dirty[s.id] || !was.same(p.picks[s.id]) {
 			p.moved = append(p.moved, s.id)
 		}
 	}
+	affected := map[string]bool{} // probers that had a dirty target
+	for id := range p.dirty {
+		for _, name := range p.before[id].probers {
+			affected[name] = true
+		}
+	}
 	for name, r := range p.records {
+		if p.partial {
+			if !affected[name] && len(targets[name]) == 0 {
+				continue
+			}
+			clean := slices.DeleteFunc(slices.Clone(r.Targets), func(id string) bool { return p.dirty[id] })
+			targets[name] = append(clean, targets[name]...)
+		}
 		slices.Sort(targets[name])
+		p.saturated = p.saturated || len(targets[name]) >= mostTargets
 		if p.kept[name] && slices.Equal(r.Targets, targets[name]) {
 			continue
 		}
@@ -145,17 +180,20 @@ func (t *term) install(p *plan) {
 	for _, w := range p.forgot {
 		delete(t.probing.forgetting, w.Name)
 	}
-	t.probing.picks, t.probing.unlooked = p.picks, len(p.spots)-len(p.picks)
+	t.probing.lookers, t.probing.saturated = p.lookers, p.saturated
+	if p.partial {
+		for id := range p.dirty {
+			delete(t.probing.picks, id)
+		}
+		maps.Copy(t.probing.picks, p.picks)
+	} else {
+		t.probing.picks, t.probing.unlooked = p.picks, len(p.spots)-len(p.picks)
+	}
 	for _, id := range p.moved {
 		if x := t.probing.targets[id]; x != nil && !x.over {
 			pick := p.picks[id]
 			x.borrowed = pick.borrowed
 			t.precede(x, t.handlesOf(pick.probers))
-		}
-	}
-	for _, m := range t.probing.members {
-		if m.stream != nil {
-			m.stream.wakeUp()
 		}
 	}
 }

@@ -44,17 +44,4 @@ func BenchmarkProbers(b *testing.B) {
 			t.install(plan)
 		}
 	})
-	b.Run("each second", func(b *testing.B) {
-		now := t.eval.Now()
-		for _, x := range t.probing.targets { // it is long since they began
-			x.since -= quickFor
-		}
-		for b.Loop() {
-			now++
-			t.attendance()
-			t.suspicion()
-			t.expire(now)
-			t.paces(now)
-		}
-	})
 }

@@ -3,6 +3,7 @@ package discovery
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +30,8 @@ type ProberStream struct {
 	sent  map[uint32]ProbeTarget // :: handle → as the prober has it
 	now   []uint32               // to be looked at at once
 	last  uint64                 // number of the last batch
+
+	pending map[uint32]bool // handles of targets that may differ from sent
 }
 
 // ProbeTarget is what a prober is told of one target.
@@ -89,6 +92,12 @@ func (p *Plane) Prober(name, zone string) (*ProberStream, error) {
 		m.Zone, m.kept = zone, false
 	}
 	s.m, m.stream = m, s
+	s.pending = map[uint32]bool{}
+	for _, id := range m.Targets {
+		if x := t.probing.targets[id]; x != nil {
+			s.pending[x.handle] = true
+		}
+	}
 	s.heard()
 	if m.Handle == 0 || !m.kept || m.gone {
 		m.gone, m.lost = false, false
@@ -173,26 +182,22 @@ func (s *ProberStream) News() (n ProbeNews) {
 	if s.ended {
 		return n
 	}
-	wanted := map[uint32]bool{} // :: handle
-	for _, id := range s.m.Targets {
-		x := s.t.probing.targets[id]
+	for _, handle := range slices.Sorted(maps.Keys(s.pending)) {
+		x := s.t.probing.byHandle.Get(handle)
 		if x == nil || !x.by(s.m.Handle) {
+			if _, sent := s.sent[handle]; sent {
+				delete(s.sent, handle)
+				n.Dropped = append(n.Dropped, handle)
+			}
 			continue
 		}
-		wanted[x.handle] = true
 		told := ProbeTarget{Handle: x.handle, ID: x.id, Address: x.address, Check: x.check, Interval: x.interval, Alone: len(x.probers) == 1}
 		if s.sent[x.handle] != told {
 			s.sent[x.handle] = told
 			n.Targets = append(n.Targets, told)
 		}
 	}
-	for h := range s.sent {
-		if !wanted[h] {
-			delete(s.sent, h)
-			n.Dropped = append(n.Dropped, h)
-		}
-	}
-	slices.Sort(n.Dropped)
+	s.pending = map[uint32]bool{}
 	n.Full, s.begun = !s.begun, true
 	n.Assignment = n.Full || len(n.Targets) > 0 || len(n.Dropped) > 0
 	n.Epoch, n.Version = s.t.lead.Epoch(), s.m.Version
@@ -231,13 +236,11 @@ func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
 	}
 	s.m.looked = t.p.cfg.Now()
 	for _, l := range looks {
-		if row, known := t.reg.ByHandle(l.Instance); known {
-			if x := t.probing.targets[row.ID]; x != nil && x.by(s.m.Handle) {
-				if l.Result != eligibility.Good {
-					t.detection.sample(l.Instance, time.Now().Add(-max(l.Age, 0)))
-				}
-				t.saw(x, s.m, l)
+		if x := t.probing.byHandle.Get(l.Instance); x != nil && x.by(s.m.Handle) {
+			if l.Result != eligibility.Good {
+				t.detection.sample(l.Instance, time.Now().Add(-max(l.Age, 0)))
 			}
+			t.saw(x, s.m, l)
 		}
 	}
 	return true

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/evidence"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -64,12 +65,18 @@ type probing struct {
 	version    uint64          // of the newest assignment
 	top        uint32          // the highest handle that was given
 	unlooked   int             // targets that nobody has room for
-	stale      bool            // members or targets changed since it was computed
+	stale      bool            // the whole assignment must be recomputed
 	lost       time.Time       // when one was found gone whose targets are to be looked at by others; zero is none
 	any        bool            // there is a prober that is not away for long
-	picks      map[string]pick // :: instance → who looks at it, by the assignment in force; never edited
+	picks      map[string]pick // current assignment by instance; used only by term.assigning
 	wake       chan struct{}   // holds one: it is to be computed
 	blind      bool            // it was said that no prober is heard
+
+	byHandle  evidence.ByHandle[target] // the targets, by instance handle
+	starting  map[uint32]bool           // handles of targets that are probed at the quick interval
+	dirty     map[string]bool           // IDs of targets that changed since the last plan
+	lookers   []looker                  // the probers that the current assignment uses
+	saturated bool                      // one of them is at capacity
 }
 
 // proberMember is a prober that is known.
@@ -88,13 +95,23 @@ type proberMember struct {
 func newProbing() *probing {
 	return &probing{
 		members: map[string]*proberMember{}, handles: map[uint32]*proberMember{}, targets: map[string]*target{}, before: map[string]bool{}, forgetting: map[string]bool{},
-		wake: make(chan struct{}, 1),
+		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, dirty: map[string]bool{},
 	}
 }
 
 // change has the assignment computed anew.
 func (p *probing) change() {
 	p.stale = true
+	p.wakeAssigner()
+}
+
+// targetChanged schedules the assignment of one target that was added, changed or removed.
+func (p *probing) targetChanged(id string) {
+	p.dirty[id] = true
+	p.wakeAssigner()
+}
+
+func (p *probing) wakeAssigner() {
 	select {
 	case p.wake <- struct{}{}:
 	default:

@@ -41,7 +41,7 @@ func (t *term) second(ctx context.Context) {
 	// 3. The verdicts.
 	transitions := t.fold(tick)
 	t.expire(tick.Number)
-	t.paces(tick.Number)
+	t.paces(tick)
 	t.mu.Unlock()
 	if full {
 		select {

@@ -18,8 +18,6 @@ const (
 	confirming = 8
 	// slowest interval that a contract may ask for, in seconds.
 	slowest = 10
-	// paceEvery is how often an interval is looked over, in ticks.
-	paceEvery = 5
 )
 
 // target is an instance that is looked at, or was until a moment ago.
@@ -29,6 +27,7 @@ type target struct {
 	address           string
 	check             eligibility.ProbeCheck
 	interval          time.Duration
+	declared          int   // the contract's interval in seconds
 	since             int64 // tick at which it became one
 
 	probers  []uint32 // handles of who looks at it
@@ -60,13 +59,14 @@ func (t *term) follow(x registry.Instance, c eligibility.Contract) {
 	case old != nil && !old.over:
 		old.over = true
 		t.precede(old, nil)
-		p.change()
+		p.targetChanged(x.ID)
 		return
 	default:
 		return
 	}
 	check := t.check(x, c)
 	if old != nil && !old.over && old.address == x.Address && old.check == check {
+		t.setPace(old, c.ProbeInterval, t.eval.Now())
 		return
 	}
 	now := t.eval.Now()
@@ -77,8 +77,9 @@ func (t *term) follow(x registry.Instance, c eligibility.Contract) {
 		next.probers, next.borrowed = p.recorded(x.ID, x.Zone)
 	}
 	p.targets[x.ID] = next
-	t.pace(next, now)
-	p.change()
+	p.byHandle.Set(x.Handle, next)
+	t.setPace(next, c.ProbeInterval, now)
+	p.targetChanged(x.ID)
 }
 
 // recorded are the handles of who looks at an instance by the records: a new
@@ -111,7 +112,10 @@ func (t *term) unfollow(id string) {
 	if x := t.probing.targets[id]; x != nil {
 		delete(t.probing.targets, id)
 		delete(t.probing.before, id)
-		t.probing.change()
+		delete(t.probing.starting, x.handle)
+		t.probing.byHandle.Set(x.handle, nil)
+		t.probing.tell(x)
+		t.probing.targetChanged(id)
 	}
 }
 
@@ -120,7 +124,9 @@ func (t *term) precede(x *target, probers []uint32) {
 	if slices.Equal(x.probers, probers) {
 		return
 	}
+	t.probing.tell(x) // the previous probers
 	x.before, x.ends, x.probers = x.probers, t.eval.Now()+preceding, probers
+	t.probing.tell(x)
 	x.refused = nil
 	t.probing.before[x.id] = true
 	t.acquaint(x)
@@ -165,29 +171,27 @@ func (t *term) meet(x registry.Instance) {
 	t.ingest.Know(in)
 }
 
-// paces looks over the intervals of a part of the targets.
-func (t *term) paces(now int64) {
-	declared := map[string]int{} // :: service → its contract's interval
-	for _, x := range t.probing.targets {
-		if x.over || x.interval != quick && (now+int64(x.handle))%paceEvery != 0 {
-			continue
+// paces updates the probe intervals of targets that are starting or have new evidence.
+func (t *term) paces(tick evidence.Tick) {
+	update := func(handle uint32) {
+		if x := t.probing.byHandle.Get(handle); x != nil && !x.over {
+			t.setPace(x, x.declared, tick.Number)
 		}
-		interval, is := declared[x.service]
-		if !is {
-			interval = t.inForce(x.service).ProbeInterval
-			declared[x.service] = interval
-		}
-		t.setPace(x, interval, now)
+	}
+	for handle := range t.probing.starting {
+		update(handle)
+	}
+	for i := range tick.Rows {
+		update(tick.Rows[i].Instance)
 	}
 }
 
-// pace sets a target's interval: short until the first verdict, long where
-// callers decide, otherwise its contract's.
-func (t *term) pace(x *target, now int64) { t.setPace(x, t.inForce(x.service).ProbeInterval, now) }
-
+// setPace sets a target's probe interval: short until the first verdict, long while request
+// outcomes suffice, and otherwise the contract's interval, which is given in seconds.
 func (t *term) setPace(x *target, interval int, now int64) {
 	starting, enough := t.eval.Footing(x.handle)
 	was := x.interval
+	x.declared = interval
 	switch {
 	case starting && now-x.since < quickFor:
 		x.interval = quick
@@ -196,15 +200,22 @@ func (t *term) setPace(x *target, interval int, now int64) {
 	default:
 		x.interval = time.Duration(interval) * time.Second
 	}
-	if x.interval != was {
-		t.probing.tell(x)
+	if x.interval == was {
+		return
 	}
+	if x.interval == quick {
+		t.probing.starting[x.handle] = true
+	} else {
+		delete(t.probing.starting, x.handle)
+	}
+	t.probing.tell(x)
 }
 
-// tell wakes the streams of who looks at a target.
+// tell queues an update about a target on the streams of its probers.
 func (p *probing) tell(x *target) {
 	for _, h := range x.probers {
 		if m := p.handles[h]; m != nil && m.stream != nil {
+			m.stream.pending[x.handle] = true
 			m.stream.wakeUp()
 		}
 	}

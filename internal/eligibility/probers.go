@@ -7,6 +7,7 @@ type Watch struct {
 	interval int64
 	latest   map[uint32]glimpse // :: instance's handle → how it looked last
 	failed   int
+	swept    int64 // tick at which expired results were last removed
 }
 
 type glimpse struct {
@@ -26,7 +27,9 @@ func NewWatch(interval int) *Watch {
 // See notes a look. All looks of one tick are noted before the tick is
 // sealed, so that what a prober sees at once is judged at once.
 func (w *Watch) See(instance uint32, r Result, now int64) {
-	w.drop(instance)
+	if w.failed > 0 && w.latest[instance].failed {
+		w.failed--
+	}
 	g := glimpse{now, r != Good}
 	w.latest[instance] = g
 	if g.failed {
@@ -44,6 +47,9 @@ func (w *Watch) drop(instance uint32) {
 // Suspect reports whether the prober saw over half of five or more targets
 // fail within one interval.
 func (w *Watch) Suspect(now int64) bool {
+	if 2*w.failed <= suspectFrom && now-w.swept < w.interval {
+		return false // too few failures, whichever results have expired
+	}
 	failed, of := w.Seen(now)
 	return of >= suspectFrom && 2*failed > of
 }
@@ -51,6 +57,10 @@ func (w *Watch) Suspect(now int64) bool {
 // Seen says how many targets failed, of how many that were looked at within the
 // interval.
 func (w *Watch) Seen(now int64) (failed, of int) {
+	if now == w.swept {
+		return w.failed, len(w.latest)
+	}
+	w.swept = now
 	for i, g := range w.latest {
 		if now-g.at > w.interval {
 			w.drop(i)
