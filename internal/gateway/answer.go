@@ -20,11 +20,19 @@ const errorHeader = "Fairlead-Error"
 const knownShown = 20
 
 // fail answers with one line of plain text. Where something of a response went
-// to the caller already, the connection is cut instead.
+// to the caller already, the connection is cut instead. The text can name services
+// and instances and quote their output, so only local clients receive it.
 func (x *exchange) fail(status int, code, text string) {
 	x.status = status
 	if x.forwarded {
 		panic(http.ErrAbortHandler)
+	}
+	if !x.local() {
+		x.g.log.Debug("request failed", "id", x.id, "status", status, "code", code, "detail", text)
+		if status == http.StatusNotFound {
+			code, x.id = "unknown-host", "" // do not reveal that a deleted service existed
+		}
+		text = http.StatusText(status) + " (" + code + ")"
 	}
 	text = strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
@@ -45,6 +53,17 @@ func (x *exchange) fail(status int, code, text string) {
 		// A caller that does not take the answer has hung up: nothing is left to tell.
 		_, _ = x.w.Write([]byte(text))
 	}
+}
+
+// local reports whether the request arrived on a loopback listener and not through a proxy.
+func (x *exchange) local() bool {
+	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via"} {
+		if len(x.r.Header[name]) > 0 {
+			return false
+		}
+	}
+	addr, ok := x.g.PublicAddr().(*net.TCPAddr)
+	return ok && addr.IP.IsLoopback()
 }
 
 // unknownHost tells a caller which hosts there are, and how to reach one.
