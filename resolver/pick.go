@@ -21,7 +21,8 @@ const (
 	Failed
 	// Refused: nothing listens at its address.
 	Refused
-	// Stale: another instance answers at its address. Nobody is charged.
+	// Stale: an instance of another slot responded (see [view.SameSlot]). It is not counted as
+	// a failure.
 	Stale
 )
 

@@ -152,6 +152,7 @@ func (h *Host) nextRecord(a service.Assignment) (next slotRecord, stands bool, e
 	if a.Round < s.rec.Assignment.Round || equalAssignments(a, s.rec.Assignment) {
 		return next, true, nil
 	}
+	next.Port = s.rec.Port
 	if a.Round == s.rec.Assignment.Round {
 		next.Restarts = s.rec.Restarts
 	}

@@ -70,8 +70,13 @@ func (h *Host) acknowledged(gateway, instance string) {
 func (h *Host) settleEndings() {
 	h.mu.Lock()
 	done := map[string]*ending{} // :: instance → ending
+	// Successive processes of a slot share a port. It is held until every exit is acknowledged.
+	pending := map[int]bool{}
+	for _, e := range h.endings {
+		pending[e.Port] = pending[e.Port] || len(e.Waiting) > 0
+	}
 	for id, e := range h.endings {
-		if len(e.Waiting) == 0 {
+		if !pending[e.Port] {
 			done[id] = e
 		}
 	}

@@ -24,6 +24,8 @@ type slotRecord struct {
 	Stop       *service.Stop      `json:"stop,omitempty"` // set: the slot is to end
 	// Restarts counts its earlier processes under this assignment.
 	Restarts int `json:"restarts"`
+	// Port is the port of the slot's latest process, which the next process reuses.
+	Port int `json:"port,omitempty"`
 }
 
 // record is one process. It is written before the process is made, then again

@@ -139,6 +139,7 @@ func (h *Host) exited(in *instance, status, left string) {
 	in.stirLocked()
 	h.touchLocked(in)
 	if s := h.slots[in.slot()]; s != nil {
+		h.reservePortLocked(s, in)
 		s.endedLocked(in, lived, h.cfg.Timing)
 	}
 	h.log.Info("instance ended", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", lived)

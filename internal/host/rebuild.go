@@ -50,7 +50,7 @@ func (h *Host) rebuildSlotsLocked(records map[string]record, carried map[string]
 			newer = r.Start > started[r.Assignment.Slot]
 		}
 		if !ok || newer {
-			found[r.Assignment.Slot] = slotRecord{Assignment: r.Assignment, Restarts: r.Restarts}
+			found[r.Assignment.Slot] = slotRecord{Assignment: r.Assignment, Restarts: r.Restarts, Port: r.Port}
 			started[r.Assignment.Slot] = r.Start
 		}
 	}

@@ -19,6 +19,8 @@ type slot struct {
 	instances []*instance
 	backoff   time.Duration // of the next start; zero means none
 	notBefore time.Time     // of the next start
+	// releasePort ends the reservation of the slot's port between two processes. It may be nil.
+	releasePort func()
 }
 
 func (s *slot) id() string { return s.rec.Assignment.Slot }
@@ -148,6 +150,11 @@ func stopDrain(st *service.Stop) time.Duration {
 
 // keep runs a slot until it is erased or the host has closed.
 func (h *Host) keep(s *slot) {
+	defer func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		s.releaseReservationLocked()
+	}()
 	for {
 		h.mu.Lock()
 		d := s.nextLocked(h.closing, time.Now())

@@ -14,10 +14,11 @@ import (
 // that exited, and tried again after the back-off.
 func (h *Host) start(s *slot) {
 	h.mu.Lock()
-	r := record{ID: mint(h.cfg.Now), Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: h.boot}
+	id := service.InstanceID(mint(h.cfg.Now), h.cfg.Name, s.id(), s.rec.Assignment.Minted)
+	r := record{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: h.boot}
 	before := lastEnded(s)
 	h.mu.Unlock()
-	in, err := h.launch(r)
+	in, err := h.launch(s, r)
 	if noRoom(err) {
 		h.folder.ballast.give(err) // for the next try
 	}
@@ -60,7 +61,7 @@ func lastEnded(s *slot) *instance {
 
 // launch does all that precedes a process, and makes it. The instance is
 // returned in any case; only without an error does it run.
-func (h *Host) launch(r record) (*instance, error) {
+func (h *Host) launch(s *slot, r record) (*instance, error) {
 	t := r.Assignment.Template
 	failed := func(err error) (*instance, error) { return h.newInstance(r), err }
 	if err := h.checkTemplate(t); err != nil {
@@ -70,7 +71,7 @@ func (h *Host) launch(r record) (*instance, error) {
 	if err != nil {
 		return failed(err)
 	}
-	if r.Port, err = h.ports.claim(r.ID); err != nil {
+	if r.Port, err = h.portFor(s, r); err != nil {
 		return failed(err)
 	}
 	if r.Folder, err = h.folderFor(r.ID, user); err != nil {

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Credentials are c, which must be TLS by SPIFFE identities, and besides refuse
@@ -46,5 +48,5 @@ func foreign(id *url.URL, k key) bool {
 	if len(parts) < 2 || parts[0] != "service" {
 		return false
 	}
-	return parts[1] != k.service || len(parts) > 2 && parts[2] != k.id
+	return parts[1] != k.service || len(parts) > 2 && !view.SameSlot(parts[2], k.id)
 }

@@ -12,13 +12,15 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // mostTried endpoints whose connections are looked at for one call.
 const mostTried = 8
 
 // InstanceTrailer names the instance that answers. Where it names another than
-// was picked the address was reused: nobody is charged.
+// was picked the address was reused: nobody is charged. A successor in the same
+// slot is accepted; see [view.SameSlot].
 const InstanceTrailer = "fairlead-instance"
 
 // picker picks for calls until the next state of any connection.
@@ -155,7 +157,7 @@ func outcome(d balancer.DoneInfo, id string) resolver.Outcome {
 	if !d.BytesSent && !d.BytesReceived && d.Err == nil { // it was not sent at all
 		return resolver.Unknown
 	}
-	if who := d.Trailer.Get(InstanceTrailer); id != "" && len(who) > 0 && who[0] != id {
+	if who := d.Trailer.Get(InstanceTrailer); id != "" && len(who) > 0 && !view.SameSlot(who[0], id) {
 		return resolver.Stale
 	}
 	switch status.Code(d.Err) {

@@ -24,6 +24,7 @@ const (
 	// InstanceHeader names the instance that answers. Where it names another than
 	// was picked the address was reused: nobody is charged, and the request is sent
 	// elsewhere.
+	// A successor in the same slot and revision is accepted.
 	InstanceHeader = "Fairlead-Instance"
 )
 

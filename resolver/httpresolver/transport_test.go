@@ -389,3 +389,19 @@ func TestWhatIsNotIdempotentAndReachedAnotherInstanceIsAnError(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestTransport_AcceptsSuccessorInSameSlot(t *testing.T) {
+	for responder, want := range map[string]error{
+		"01JBBBBBBBBBBBBB0123456789": nil,
+		"01JBBBBBBBBBBBBB9876543210": httpresolver.ErrStale,
+	} {
+		w := newWorld(t)
+		w.instance("01JAAAAAAAAAAAAA0123456789", func(rw http.ResponseWriter, _ *http.Request) {
+			rw.Header().Set(httpresolver.InstanceHeader, responder)
+		})
+		w.publish()
+		if _, _, err := w.do("POST", "money"); !errors.Is(err, want) {
+			t.Errorf("response from %s: error = %v, want %v", responder, err, want)
+		}
+	}
+}

@@ -1,0 +1,28 @@
+package grpcresolver
+
+import (
+	"net/url"
+	"testing"
+
+	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fairlead-platform/fairlead/resolver"
+)
+
+func TestPicker_AcceptsSuccessorInSameSlot(t *testing.T) {
+	const picked = "01JAAAAAAAAAAAAA0123456789"
+	for responder, want := range map[string]resolver.Outcome{
+		"01JBBBBBBBBBBBBB0123456789": resolver.Good,
+		"01JBBBBBBBBBBBBB9876543210": resolver.Stale,
+	} {
+		done := balancer.DoneInfo{BytesSent: true, Trailer: metadata.Pairs(InstanceTrailer, responder)}
+		if got := outcome(done, picked); got != want {
+			t.Errorf("trailer %s: outcome = %v, want %v", responder, got, want)
+		}
+		id := &url.URL{Path: "/service/web/" + responder}
+		if got := foreign(id, key{service: "web", id: picked}); got != (want == resolver.Stale) {
+			t.Errorf("certificate %s: rejected = %v", responder, got)
+		}
+	}
+}
