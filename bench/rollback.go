@@ -68,14 +68,13 @@ func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, ended ti
 	type request struct {
 		Service string `json:"service"`
 		To      string `json:"to"`
-		By      string `json:"by"`
 	}
 	var done struct {
 		Generation int
 		Warm       bool
 	}
 	began := time.Now()
-	if err := f.call(ctx, "RollbackService", request{"bench", to, "bench"}, &done); err != nil {
+	if err := f.call(ctx, "RollbackService", request{"bench", to}, &done); err != nil {
 		return 0, 0, err
 	}
 	time.Sleep(unwatched)

@@ -18,7 +18,7 @@ func (cmd *scaleCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.ScaleService(c.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: cmd.Name, Instances: cmd.Instances, By: whoami()}))
+	resp, err := cl.ScaleService(c.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: cmd.Name, Instances: cmd.Instances}))
 	if err != nil {
 		return remote(err)
 	}
@@ -36,7 +36,7 @@ func (cmd *restartCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.RestartService(c.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: cmd.Name, By: whoami()}))
+	resp, err := cl.RestartService(c.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
 	}
@@ -56,7 +56,7 @@ func (cmd *deleteCmd) Run(c *call) error {
 	}
 	defer cl.close()
 	if cmd.Revision != "" {
-		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision, By: whoami()}
+		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
 		resp, err := cl.DeleteRevision(c.ctx, connect.NewRequest(req))
 		if err != nil {
 			return remote(err)
@@ -67,7 +67,7 @@ func (cmd *deleteCmd) Run(c *call) error {
 		c.out.line("%s is gone", cmd.Revision)
 		return nil
 	}
-	resp, err := cl.DeleteService(c.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: cmd.Name, By: whoami()}))
+	resp, err := cl.DeleteService(c.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/user"
 	"path/filepath"
 	"time"
 
@@ -149,24 +148,12 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 	}
 	req := &fairleadv1.DeployRequest{
 		Service: cmd.Name, ExpectedGeneration: base.GetGeneration(), Template: templateTo(t), HostNames: hosts,
-		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force, By: whoami(),
+		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
 	}
 	if cmd.Instances != nil {
 		req.Instances = *cmd.Instances
 	}
 	return req, nil
-}
-
-// whoami is the user at this machine, for the record.
-func whoami() string {
-	name := "uid " + fmt.Sprint(os.Getuid())
-	if u, err := user.Current(); err == nil {
-		name = u.Username
-	}
-	if host, err := os.Hostname(); err == nil {
-		name += "@" + host
-	}
-	return name
 }
 
 // desiredOf is as much of the document as flags are merged with.

@@ -75,7 +75,7 @@ func (d described) request(base *fairleadv1.Service) (*fairleadv1.DeployRequest,
 	}
 	return &fairleadv1.DeployRequest{
 		Service: d.Metadata.Name, ExpectedGeneration: base.GetGeneration(), Template: templateTo(t), Instances: d.instances(),
-		HostNames: d.Fairlead.HostNames, By: whoami(), SetTraffic: len(d.Spec.Traffic) > 0, Traffic: d.targets(),
+		HostNames: d.Fairlead.HostNames, SetTraffic: len(d.Spec.Traffic) > 0, Traffic: d.targets(),
 	}, nil
 }
 

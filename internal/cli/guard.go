@@ -31,7 +31,7 @@ func (c *call) decideGuard(f guardFlags, accept bool) error {
 		return err
 	}
 	defer cl.close()
-	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept, By: whoami()}
+	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
 	resp, err := cl.DecideGuard(c.ctx, connect.NewRequest(req))
 	if err != nil {
 		return remote(err)

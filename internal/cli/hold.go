@@ -17,7 +17,7 @@ func (cmd *abortCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.AbortService(c.ctx, connect.NewRequest(&fairleadv1.AbortServiceRequest{Service: cmd.Name, By: whoami()}))
+	resp, err := cl.AbortService(c.ctx, connect.NewRequest(&fairleadv1.AbortServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
 	}
@@ -35,7 +35,7 @@ func (cmd *pauseCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.PauseService(c.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: cmd.Name, By: whoami()}))
+	resp, err := cl.PauseService(c.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
 	}
@@ -53,7 +53,7 @@ func (cmd *resumeCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.ResumeService(c.ctx, connect.NewRequest(&fairleadv1.ResumeServiceRequest{Service: cmd.Name, By: whoami()}))
+	resp, err := cl.ResumeService(c.ctx, connect.NewRequest(&fairleadv1.ResumeServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
 	}

@@ -18,7 +18,7 @@ type trafficCmd struct {
 }
 
 func (cmd *trafficCmd) Run(c *call) error {
-	req := &fairleadv1.SetTrafficRequest{Service: cmd.Name, Tags: map[string]string{}, By: whoami()}
+	req := &fairleadv1.SetTrafficRequest{Service: cmd.Name, Tags: map[string]string{}}
 	for _, s := range cmd.Shares {
 		share, err := shareOf(s)
 		if err != nil {
@@ -86,7 +86,7 @@ func (cmd *rollbackCmd) Run(c *call) error {
 		return nil
 	}
 	req = &fairleadv1.RollbackServiceRequest{
-		Service: cmd.Name, To: cmd.To, By: whoami(), ExpectedGeneration: choice.Msg.GetGeneration(), ExpectedRevision: choice.Msg.GetRevision(),
+		Service: cmd.Name, To: cmd.To, ExpectedGeneration: choice.Msg.GetGeneration(), ExpectedRevision: choice.Msg.GetRevision(),
 	}
 	done, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
 	if err != nil {

@@ -73,7 +73,7 @@ func answer[Req, Resp, Client any](ctx context.Context, c *controlRole, m *Req, 
 	ctx, cancel := context.WithTimeout(ctx, askLeader)
 	defer cancel()
 	req.Header().Set(passed, processName())
-	req.Header().Set(httpapi.OnBehalf, identity.PeerFromContext(ctx).ID.String())
+	req.Header().Set(identity.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
 	resp, err := there(dial(&http.Client{Transport: c.way.transport}, "https://"+leader.Address), ctx, req)
 	if err != nil {
 		return nil, fault.ToGRPC(fault.FromConnect(err))

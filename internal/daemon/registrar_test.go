@@ -99,7 +99,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 	t.Cleanup(transport.CloseIdleConnections)
 	byConnect := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+standby)
 	req := connect.NewRequest(&fairleadv1.RegisterRequest{Service: "payments", Address: "127.0.0.1:9"})
-	req.Header().Set("Fairlead-On-Behalf", "spiffe://fairlead/caller/payments")
+	req.Header().Set("Fairlead-Principal", "spiffe://fairlead/caller/payments")
 	if _, err := byConnect.Register(t.Context(), req); !errors.Is(fault.FromConnect(err), fault.Forbidden) {
 		t.Errorf("in another's name: %v", err)
 	}

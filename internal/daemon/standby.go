@@ -18,7 +18,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control"
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
 )
 
 // turned is told when this control begins to lead and when it ends: whoever
@@ -95,12 +94,9 @@ func newWay(c *controlRole) *way {
 
 func (w *way) close() { w.transport.CloseIdleConnections() }
 
-// dial shows the operator's credential of this data folder, which is renewed.
+// dial authenticates as control, the only role that may forward another principal's request.
 func (w *way) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	cfg, err := identity.OperatorTLS(w.c.p.Data)
-	if err != nil {
-		return nil, err
-	}
+	cfg := w.c.keys.ClientTLS(identity.Control)
 	cfg.NextProtos = []string{"h2", "http/1.1"}
 	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialLeader}, Config: cfg}).DialContext(ctx, network, address)
 }
@@ -174,7 +170,7 @@ func (w *way) proxy(address string) *httputil.ReverseProxy {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
 			p.Out.Header.Set(passed, processName())
-			p.Out.Header.Set(httpapi.OnBehalf, identity.PeerFromContext(p.In.Context()).ID.String())
+			p.Out.Header.Set(identity.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
 		},
 		Transport: w.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {

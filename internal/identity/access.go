@@ -75,7 +75,7 @@ func Rules() []Rule {
 		{Who(Caller), SocketRelay, []string{procSubscribe, procReport}},
 		{Who(Service), SocketRelay, []string{procSubscribe, procReport}},
 		{Who(Host), SocketGatewayPoll, []string{"fairlead.v1.PollService/*"}},
-		// Control needs nothing of another control yet.
+		// Control has no permissions of its own; it only forwards requests (see PrincipalHeader).
 	}
 }
 

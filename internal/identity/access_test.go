@@ -259,9 +259,9 @@ func TestAGatewaysPollSocketIsForHostsOnly(t *testing.T) {
 		switch {
 		case role == Host && (err != nil || got != "grpc-go spiffe://fairlead/host/x"):
 			t.Errorf("host: %q, %v", got, err)
-		case role == Operator && fault.CodeOf(err) != fault.Unavailable: // not even let in
-			t.Errorf("operator: %v", err)
-		case role != Host && role != Operator && fault.CodeOf(err) != fault.Forbidden:
+		case (role == Operator || role == Control) && fault.CodeOf(err) != fault.Unavailable: // not even let in
+			t.Errorf("%s: %v", role, err)
+		case role != Host && role != Operator && role != Control && fault.CodeOf(err) != fault.Forbidden:
 			t.Errorf("%s: %v", role, err)
 		}
 	}

@@ -71,7 +71,7 @@ func rolePeer(cs tls.ConnectionState, now time.Time) (Peer, error) {
 	switch {
 	case err != nil:
 		return Peer{}, err
-	case p.Anonymous(), p.Expired, p.ID.Role == Operator:
+	case p.Anonymous(), p.Expired, p.ID.Role == Operator, p.ID.Role == Control:
 		return Peer{}, fmt.Errorf("%w: %s is no role with a valid identity", ErrWrongRole, p)
 	case cs.NegotiatedProtocol != "h2":
 		return Peer{}, fmt.Errorf("%s speaks %q, not HTTP/2", p, cs.NegotiatedProtocol)

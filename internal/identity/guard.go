@@ -35,6 +35,11 @@ func LocalMiddleware(name string, next http.Handler) http.Handler {
 	})
 }
 
+// PrincipalHeader carries the SPIFFE ID of the client whose request a standby forwards to the
+// leader. The request is authorized and recorded as that client's. The header is ignored unless
+// the connection is authenticated as control.
+const PrincipalHeader = "Fairlead-Principal"
+
 // HTTP guards a handler that is reached by TLS.
 func (g Guard) HTTP(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -43,6 +48,10 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 			return
 		}
 		p, err := PeerAt(*r.TLS, g.now())
+		if principal := r.Header.Get(PrincipalHeader); principal != "" && p.Who() == Who(Control) {
+			p = Peer{}
+			p.ID, err = ParseID(principal)
+		}
 		if err != nil {
 			Refuse(w, r, fault.Wrap(fault.Unauthenticated, "", err))
 			return

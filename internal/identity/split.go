@@ -23,7 +23,7 @@ type Splitter struct {
 
 // Split shakes hands on one TLS listener and gives the connections of roles
 // with a valid identity (for a grpc-go server with [ServerCredentials]) to the
-// first listener, and all others (operators, expired, nobody) to the second,
+// first listener, and all others (operators, control, expired, nobody) to the second,
 // for an http.Server with a nil TLSConfig. Both give *tls.Conn, already shaken.
 // The listener below is closed when both halves are.
 func Split(ln net.Listener, cfg *tls.Config) (roles, others net.Listener) {

@@ -3437,8 +3437,7 @@ type DecideGuardRequest struct {
 	Zone  string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	// Accept follows health: what it keeps out is withdrawn. Otherwise what was
 	// in rotation stays. Either holds until the trip is over.
-	Accept        bool   `protobuf:"varint,4,opt,name=accept,proto3" json:"accept,omitempty"`
-	By            string `protobuf:"bytes,5,opt,name=by,proto3" json:"by,omitempty"`
+	Accept        bool `protobuf:"varint,4,opt,name=accept,proto3" json:"accept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3499,13 +3498,6 @@ func (x *DecideGuardRequest) GetAccept() bool {
 		return x.Accept
 	}
 	return false
-}
-
-func (x *DecideGuardRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
 }
 
 type DecideGuardResponse struct {
@@ -3822,13 +3814,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"RampPolicy\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x05R\aseconds\x12\x14\n" +
-	"\x05steps\x18\x02 \x03(\x01R\x05steps\"\x80\x01\n" +
+	"\x05steps\x18\x02 \x03(\x01R\x05steps\"p\n" +
 	"\x12DecideGuardRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x16\n" +
-	"\x06accept\x18\x04 \x01(\bR\x06accept\x12\x0e\n" +
-	"\x02by\x18\x05 \x01(\tR\x02by\"H\n" +
+	"\x06accept\x18\x04 \x01(\bR\x06accept\"H\n" +
 	"\x13DecideGuardResponse\x121\n" +
 	"\adecided\x18\x01 \x03(\v2\x17.fairlead.v1.GuardStateR\adecided2\xdd\t\n" +
 	"\x13DiscoveryAPIService\x12J\n" +

@@ -37,8 +37,6 @@ type DeployRequest struct {
 	NoTraffic bool   `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
 	Tag       string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
 	Force     bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"`
-	// By says who asks, for the record.
-	By string `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
 	// SetTraffic makes traffic what is asked for, whole: what stood, tags
 	// included, is replaced. Without it traffic stays as it is asked for today.
 	SetTraffic    bool             `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
@@ -131,13 +129,6 @@ func (x *DeployRequest) GetForce() bool {
 		return x.Force
 	}
 	return false
-}
-
-func (x *DeployRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
 }
 
 func (x *DeployRequest) GetSetTraffic() bool {
@@ -2185,7 +2176,6 @@ type ScaleServiceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Instances     int32                  `protobuf:"varint,2,opt,name=instances,proto3" json:"instances,omitempty"`
-	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2232,13 +2222,6 @@ func (x *ScaleServiceRequest) GetInstances() int32 {
 		return x.Instances
 	}
 	return 0
-}
-
-func (x *ScaleServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
 }
 
 type ScaleServiceResponse struct {
@@ -2288,7 +2271,6 @@ func (x *ScaleServiceResponse) GetGeneration() int32 {
 type RestartServiceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	By            string                 `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2326,13 +2308,6 @@ func (*RestartServiceRequest) Descriptor() ([]byte, []int) {
 func (x *RestartServiceRequest) GetService() string {
 	if x != nil {
 		return x.Service
-	}
-	return ""
-}
-
-func (x *RestartServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
 	}
 	return ""
 }
@@ -2384,7 +2359,6 @@ func (x *RestartServiceResponse) GetGeneration() int32 {
 type DeleteServiceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	By            string                 `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2422,13 +2396,6 @@ func (*DeleteServiceRequest) Descriptor() ([]byte, []int) {
 func (x *DeleteServiceRequest) GetService() string {
 	if x != nil {
 		return x.Service
-	}
-	return ""
-}
-
-func (x *DeleteServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
 	}
 	return ""
 }
@@ -2488,7 +2455,6 @@ type SetTrafficRequest struct {
 	// Tags :: tag → revision; an empty revision removes the tag, and tags that
 	// are not named stay.
 	Tags          map[string]string `protobuf:"bytes,4,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	By            string            `protobuf:"bytes,5,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2551,13 +2517,6 @@ func (x *SetTrafficRequest) GetTags() map[string]string {
 	return nil
 }
 
-func (x *SetTrafficRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
-}
-
 type SetTrafficResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Generation    int32                  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -2614,7 +2573,6 @@ type RollbackServiceRequest struct {
 	// ExpectedRevision that a dry run chose: another choice is refused. Empty
 	// takes any.
 	ExpectedRevision string `protobuf:"bytes,5,opt,name=expected_revision,json=expectedRevision,proto3" json:"expected_revision,omitempty"`
-	By               string `protobuf:"bytes,6,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -2680,13 +2638,6 @@ func (x *RollbackServiceRequest) GetDryRun() bool {
 func (x *RollbackServiceRequest) GetExpectedRevision() string {
 	if x != nil {
 		return x.ExpectedRevision
-	}
-	return ""
-}
-
-func (x *RollbackServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
 	}
 	return ""
 }
@@ -2766,8 +2717,7 @@ type AbortServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// ExpectedGeneration that the caller read; zero means whichever stands.
-	ExpectedGeneration int32  `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
-	By                 string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -2814,13 +2764,6 @@ func (x *AbortServiceRequest) GetExpectedGeneration() int32 {
 		return x.ExpectedGeneration
 	}
 	return 0
-}
-
-func (x *AbortServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
 }
 
 type AbortServiceResponse struct {
@@ -2871,8 +2814,7 @@ type PauseServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// ExpectedGeneration that the caller read; zero means whichever stands.
-	ExpectedGeneration int32  `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
-	By                 string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -2919,13 +2861,6 @@ func (x *PauseServiceRequest) GetExpectedGeneration() int32 {
 		return x.ExpectedGeneration
 	}
 	return 0
-}
-
-func (x *PauseServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
 }
 
 type PauseServiceResponse struct {
@@ -2976,8 +2911,7 @@ type ResumeServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// ExpectedGeneration that the caller read; zero means whichever stands.
-	ExpectedGeneration int32  `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
-	By                 string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
+	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -3024,13 +2958,6 @@ func (x *ResumeServiceRequest) GetExpectedGeneration() int32 {
 		return x.ExpectedGeneration
 	}
 	return 0
-}
-
-func (x *ResumeServiceRequest) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
 }
 
 type ResumeServiceResponse struct {
@@ -3081,7 +3008,6 @@ type DeleteRevisionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Revision      string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	By            string                 `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3126,13 +3052,6 @@ func (x *DeleteRevisionRequest) GetService() string {
 func (x *DeleteRevisionRequest) GetRevision() string {
 	if x != nil {
 		return x.Revision
-	}
-	return ""
-}
-
-func (x *DeleteRevisionRequest) GetBy() string {
-	if x != nil {
-		return x.By
 	}
 	return ""
 }
@@ -6680,7 +6599,7 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf8\x02\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe8\x02\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -6691,8 +6610,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"no_traffic\x18\x06 \x01(\bR\tnoTraffic\x12\x10\n" +
 	"\x03tag\x18\a \x01(\tR\x03tag\x12\x14\n" +
-	"\x05force\x18\b \x01(\bR\x05force\x12\x0e\n" +
-	"\x02by\x18\t \x01(\tR\x02by\x12\x1f\n" +
+	"\x05force\x18\b \x01(\bR\x05force\x12\x1f\n" +
 	"\vset_traffic\x18\n" +
 	" \x01(\bR\n" +
 	"setTraffic\x124\n" +
@@ -6882,84 +6800,75 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14ListRevisionsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"R\n" +
 	"\x15ListRevisionsResponse\x129\n" +
-	"\trevisions\x18\x01 \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\"]\n" +
+	"\trevisions\x18\x01 \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\"M\n" +
 	"\x13ScaleServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
-	"\tinstances\x18\x02 \x01(\x05R\tinstances\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\"6\n" +
+	"\tinstances\x18\x02 \x01(\x05R\tinstances\"6\n" +
 	"\x14ScaleServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"A\n" +
+	"generation\"1\n" +
 	"\x15RestartServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\"8\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"8\n" +
 	"\x16RestartServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"@\n" +
+	"generation\"0\n" +
 	"\x14DeleteServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\"7\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"7\n" +
 	"\x15DeleteServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"\x9b\x02\n" +
+	"generation\"\x8b\x02\n" +
 	"\x11SetTrafficRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x124\n" +
 	"\atraffic\x18\x03 \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12<\n" +
-	"\x04tags\x18\x04 \x03(\v2(.fairlead.v1.SetTrafficRequest.TagsEntryR\x04tags\x12\x0e\n" +
-	"\x02by\x18\x05 \x01(\tR\x02by\x1a7\n" +
+	"\x04tags\x18\x04 \x03(\v2(.fairlead.v1.SetTrafficRequest.TagsEntryR\x04tags\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"4\n" +
 	"\x12SetTrafficResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"\xc9\x01\n" +
+	"generation\"\xb9\x01\n" +
 	"\x16RollbackServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
-	"\x11expected_revision\x18\x05 \x01(\tR\x10expectedRevision\x12\x0e\n" +
-	"\x02by\x18\x06 \x01(\tR\x02by\"\x81\x01\n" +
+	"\x11expected_revision\x18\x05 \x01(\tR\x10expectedRevision\"\x81\x01\n" +
 	"\x17RollbackServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04warm\x18\x04 \x01(\bR\x04warm\"p\n" +
+	"\x04warm\x18\x04 \x01(\bR\x04warm\"`\n" +
 	"\x13AbortServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
-	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\"6\n" +
+	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\"6\n" +
 	"\x14AbortServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"p\n" +
+	"generation\"`\n" +
 	"\x13PauseServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
-	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\"6\n" +
+	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\"6\n" +
 	"\x14PauseServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"q\n" +
+	"generation\"a\n" +
 	"\x14ResumeServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
-	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\"7\n" +
+	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\"7\n" +
 	"\x15ResumeServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"]\n" +
+	"generation\"M\n" +
 	"\x15DeleteRevisionRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +
-	"\x02by\x18\x03 \x01(\tR\x02by\"\x18\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\"\x18\n" +
 	"\x16DeleteRevisionResponse\"1\n" +
 	"\x15ExplainServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x85\x01\n" +

@@ -13,7 +13,7 @@ import (
 
 // ScaleService asks for another number of instances.
 func (a *API) ScaleService(ctx context.Context, req *connect.Request[fairleadv1.ScaleServiceRequest]) (*connect.Response[fairleadv1.ScaleServiceResponse], error) {
-	author := service.Author{By: by(ctx, req.Msg.GetBy()), At: a.Now()}
+	author := service.Author{By: principal(ctx), At: a.Now()}
 	n := int(req.Msg.GetInstances())
 	generation, err := a.change(ctx, req.Msg.GetService(), "scale", func(d service.Desired) (service.Desired, error) {
 		return d.Scale(n, author)
@@ -26,7 +26,7 @@ func (a *API) ScaleService(ctx context.Context, req *connect.Request[fairleadv1.
 
 // RestartService asks for every instance to be replaced.
 func (a *API) RestartService(ctx context.Context, req *connect.Request[fairleadv1.RestartServiceRequest]) (*connect.Response[fairleadv1.RestartServiceResponse], error) {
-	author := service.Author{By: by(ctx, req.Msg.GetBy()), At: a.Now()}
+	author := service.Author{By: principal(ctx), At: a.Now()}
 	generation, err := a.change(ctx, req.Msg.GetService(), "restart", func(d service.Desired) (service.Desired, error) {
 		return d.Restart(author), nil
 	})

@@ -20,7 +20,7 @@ import (
 // only a gateway remembers is given one, so that its end is published.
 func (a *API) DeleteService(ctx context.Context, req *connect.Request[fairleadv1.DeleteServiceRequest]) (*connect.Response[fairleadv1.DeleteServiceResponse], error) {
 	name := req.Msg.GetService()
-	author := service.Author{By: by(ctx, req.Msg.GetBy()), At: a.Now()}
+	author := service.Author{By: principal(ctx), At: a.Now()}
 	d, _, err := a.desired(ctx, name)
 	if gateway := a.orphanOf(name); errors.Is(err, fault.NotFound) && gateway != "" {
 		return a.bury(ctx, name, gateway, author)
@@ -83,7 +83,7 @@ func (a *API) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv
 		if why, hint := keptFor(s, w, rev.Value); why != "" {
 			return fault.New(fault.Conflict, hint, "revision %s is not deleted: %s", rev.Value.Name, why)
 		}
-		return a.forget(ctx, s, rev, by(ctx, m.GetBy()))
+		return a.forget(ctx, s, rev, principal(ctx))
 	})
 	if err != nil {
 		return nil, err

@@ -14,7 +14,7 @@ import (
 )
 
 func (w *world) delete(name string) (int32, error) {
-	r, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: name, By: "ann"}))
+	r, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: name}))
 	if err != nil {
 		return 0, err
 	}
@@ -22,7 +22,7 @@ func (w *world) delete(name string) (int32, error) {
 }
 
 func (w *world) deleteRevision(name string) error {
-	_, err := w.services.DeleteRevision(w.ctx, connect.NewRequest(&fairleadv1.DeleteRevisionRequest{Service: "hello", Revision: name, By: "ann"}))
+	_, err := w.services.DeleteRevision(w.ctx, connect.NewRequest(&fairleadv1.DeleteRevisionRequest{Service: "hello", Revision: name}))
 	return err
 }
 

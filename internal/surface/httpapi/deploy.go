@@ -94,7 +94,7 @@ func (a *API) edit(ctx context.Context, m *fairleadv1.DeployRequest) service.Dep
 		HostNames: m.GetHostNames(),
 		NoTraffic: m.GetNoTraffic(),
 		Tag:       m.GetTag(),
-		Author:    service.Author{By: by(ctx, m.GetBy()), At: a.Now()},
+		Author:    service.Author{By: principal(ctx), At: a.Now()},
 	}
 	if m.GetForce() {
 		e.Force = a.NewID()

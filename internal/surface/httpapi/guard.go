@@ -20,7 +20,7 @@ func (a *API) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.D
 	if a.Discovery == nil {
 		return nil, fault.New(fault.Unavailable, "", "nothing is observed here")
 	}
-	d := discovery.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: view.Declined, By: by(ctx, m.GetBy())}
+	d := discovery.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: view.Declined, By: principal(ctx)}
 	if m.GetAccept() {
 		d.Decision = view.Accepted
 	}

@@ -155,16 +155,8 @@ func (a *API) Handler() http.Handler {
 	return onlyMethods(mux)
 }
 
-// by is who asks, for the record: what the request says, or the peer.
-func by(ctx context.Context, said string) string {
-	if said != "" {
-		return cut(said, 100)
-	}
-	if p := identity.PeerFromContext(ctx); !p.Anonymous() {
-		return p.ID.Name
-	}
-	return ""
-}
+// principal returns the authenticated name to record as the author of a change.
+func principal(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
 // cut bounds what a person wrote; a character is left out whole.
 func cut(text string, most int) string { return strings.ToValidUTF8(text[:min(len(text), most)], "") }

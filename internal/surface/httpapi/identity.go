@@ -127,7 +127,7 @@ func (a *API) IssueCaller(ctx context.Context, m *fairleadv1.IssueCallerRequest)
 	if err := a.giveCaller(ctx, m.GetName(), m.GetAgain()); err != nil {
 		return nil, err
 	}
-	a.Log.Info("a caller's identity was issued", "identity", id.String(), "by", by(ctx, ""))
+	a.Log.Info("a caller's identity was issued", "identity", id.String(), "by", principal(ctx))
 	return &fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: a.Authority.Bundle()}, nil
 }
 

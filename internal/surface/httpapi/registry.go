@@ -57,10 +57,7 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 		return nil, fault.New(fault.Unavailable, "", "nothing is registered here")
 	}
 	m := req.Msg
-	who, err := registrant(ctx, req.Header())
-	if err != nil {
-		return nil, err
-	}
+	who := identity.PeerFromContext(ctx).ID
 	r := discovery.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), By: who.String(), Of: ownService(who)}
 	if err := service.CheckServiceName(r.Service); err != nil {
 		return nil, err
@@ -89,24 +86,6 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(discovery.Term())}), nil
-}
-
-// OnBehalf names the identity for which an operator asks: a control that stands
-// by passes on what it was asked by whom it has let in.
-const OnBehalf = "Fairlead-On-Behalf"
-
-// registrant is who registers an instance, and alone may renew it.
-func registrant(ctx context.Context, h http.Header) (identity.ID, error) {
-	p := identity.PeerFromContext(ctx)
-	said := h.Get(OnBehalf)
-	if said == "" || p.ID.Role != identity.Operator {
-		return p.ID, nil
-	}
-	id, err := identity.ParseID(said)
-	if err != nil {
-		return id, fault.Wrap(fault.Invalid, "", err)
-	}
-	return id, nil
 }
 
 // ownService is the only one that an identity may register instances of; empty
@@ -206,11 +185,8 @@ func (a *API) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.Re
 	if a.Registry == nil {
 		return nil, fault.New(fault.Unavailable, "", "nothing is registered here")
 	}
-	who, err := registrant(ctx, req.Header())
-	if err != nil {
-		return nil, err
-	}
-	err = a.Registry.Renew(who.String(), req.Msg.GetInstance(), wire.Word(req.Msg.GetWord()))
+	who := identity.PeerFromContext(ctx).ID
+	err := a.Registry.Renew(who.String(), req.Msg.GetInstance(), wire.Word(req.Msg.GetWord()))
 	if err != nil {
 		return nil, err
 	}
@@ -222,10 +198,7 @@ func (a *API) Deregister(ctx context.Context, req *connect.Request[fairleadv1.De
 	if a.Registry == nil {
 		return nil, fault.New(fault.Unavailable, "", "nothing is registered here")
 	}
-	who, err := registrant(ctx, req.Header())
-	if err != nil {
-		return nil, err
-	}
+	who := identity.PeerFromContext(ctx).ID
 	if err := a.Registry.Deregister(who.String(), req.Msg.GetInstance()); err != nil {
 		return nil, err
 	}

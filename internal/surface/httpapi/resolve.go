@@ -8,6 +8,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/may"
 	"github.com/fairlead-platform/fairlead/internal/wire"
 )
@@ -16,10 +17,7 @@ import (
 // policy allows.
 func (a *API) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
-	who, err := registrant(ctx, req.Header())
-	if err != nil {
-		return nil, err
-	}
+	who := identity.PeerFromContext(ctx).ID
 	if a.Views == nil {
 		return nil, fault.New(fault.Unavailable, "ask the control that leads", "no views are published here")
 	}

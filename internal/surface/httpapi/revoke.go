@@ -54,7 +54,7 @@ func (a *API) giveCaller(ctx context.Context, name string, again bool) error {
 			"renew it where it is: fairlead identity renew FOLDER; give it to another key as well: --again; if the key is lost or stolen: fairlead identity revoke "+name+", and take another name",
 			"the identity of caller %s was given already, on %s by %s", name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), orSomebody(rec.By))
 	}
-	rec = givenCaller{Name: name, At: a.Now(), By: by(ctx, ""), Times: rec.Times + 1}
+	rec = givenCaller{Name: name, At: a.Now(), By: principal(ctx), Times: rec.Times + 1}
 	body, err := json.Marshal(rec)
 	if err != nil {
 		return fmt.Errorf("cannot encode the record of a caller: %w", err)
@@ -100,7 +100,7 @@ func (a *API) RevokeIdentity(ctx context.Context, m *fairleadv1.RevokeIdentityRe
 		return nil, fault.Wrap(fault.Invalid, "name a caller by its NAME, others by agent/NAME, relay/NAME or prober/NAME", err)
 	}
 	id := identity.ID{TrustDomain: a.Authority.TrustDomain(), Role: role, Name: name}
-	body, err := json.Marshal(revoked{Role: role, Name: name, At: a.Now(), By: by(ctx, ""), Reason: cut(m.GetReason(), mostReason)})
+	body, err := json.Marshal(revoked{Role: role, Name: name, At: a.Now(), By: principal(ctx), Reason: cut(m.GetReason(), mostReason)})
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode a revocation: %w", err)
 	}
@@ -115,7 +115,7 @@ func (a *API) RevokeIdentity(ctx context.Context, m *fairleadv1.RevokeIdentityRe
 	if err := a.LoadRefusals(ctx); err != nil {
 		a.Log.Warn("a revocation is in force within a second, and not yet", "identity", id.String(), "error", err)
 	}
-	a.Log.Info("an identity was revoked", "identity", id.String(), "by", by(ctx, ""))
+	a.Log.Info("an identity was revoked", "identity", id.String(), "by", principal(ctx))
 	return &fairleadv1.RevokeIdentityResponse{Identity: id.String()}, nil
 }
 

@@ -18,7 +18,7 @@ import (
 // SetTraffic divides the traffic anew, or moves tags.
 func (a *API) SetTraffic(ctx context.Context, req *connect.Request[fairleadv1.SetTrafficRequest]) (*connect.Response[fairleadv1.SetTrafficResponse], error) {
 	m := req.Msg
-	v := verb{name: "traffic", service: m.GetService(), expected: m.GetExpectedGeneration(), by: m.GetBy(), detail: wantedText}
+	v := verb{name: "traffic", service: m.GetService(), expected: m.GetExpectedGeneration(), detail: wantedText}
 	generation, err := a.verb(ctx, v, func(s standing) (service.Desired, error) {
 		return service.SetTraffic(s.desired, targetsOf(m.GetTraffic()), m.GetTags(), s.revisions)
 	})
@@ -40,7 +40,7 @@ func (a *API) RollbackService(ctx context.Context, req *connect.Request[fairlead
 		}
 		return err
 	}
-	v := verb{name: "rollback", service: m.GetService(), expected: m.GetExpectedGeneration(), by: m.GetBy()}
+	v := verb{name: "rollback", service: m.GetService(), expected: m.GetExpectedGeneration()}
 	v.detail = func(service.Desired) string { return "to " + choice.Revision + " (" + choice.Reason + ")" }
 	var generation int32
 	var err error
@@ -63,7 +63,7 @@ func (a *API) RollbackService(ctx context.Context, req *connect.Request[fairlead
 
 // AbortService ends what is in progress.
 func (a *API) AbortService(ctx context.Context, req *connect.Request[fairleadv1.AbortServiceRequest]) (*connect.Response[fairleadv1.AbortServiceResponse], error) {
-	v := verb{name: "abort", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration(), by: req.Msg.GetBy(), bySagas: true}
+	v := verb{name: "abort", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration(), bySagas: true}
 	generation, err := a.verb(ctx, v, func(s standing) (service.Desired, error) {
 		return service.Abort(s.desired, s.catalog, s.revisions, s.sagas)
 	})
@@ -75,7 +75,7 @@ func (a *API) AbortService(ctx context.Context, req *connect.Request[fairleadv1.
 
 // PauseService has what is in progress hold before its next step.
 func (a *API) PauseService(ctx context.Context, req *connect.Request[fairleadv1.PauseServiceRequest]) (*connect.Response[fairleadv1.PauseServiceResponse], error) {
-	v := verb{name: "pause", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration(), by: req.Msg.GetBy()}
+	v := verb{name: "pause", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration()}
 	generation, err := a.verb(ctx, v, func(s standing) (service.Desired, error) { return service.Pause(s.desired) })
 	if err != nil {
 		return nil, err
@@ -85,7 +85,7 @@ func (a *API) PauseService(ctx context.Context, req *connect.Request[fairleadv1.
 
 // ResumeService ends a pause.
 func (a *API) ResumeService(ctx context.Context, req *connect.Request[fairleadv1.ResumeServiceRequest]) (*connect.Response[fairleadv1.ResumeServiceResponse], error) {
-	v := verb{name: "resume", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration(), by: req.Msg.GetBy()}
+	v := verb{name: "resume", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration()}
 	generation, err := a.verb(ctx, v, func(s standing) (service.Desired, error) { return service.Resume(s.desired) })
 	if err != nil {
 		return nil, err
@@ -97,7 +97,6 @@ func (a *API) ResumeService(ctx context.Context, req *connect.Request[fairleadv1
 type verb struct {
 	name, service string
 	expected      int32 // generation that the caller read; zero means whichever stands
-	by            string
 	// detail is what history says of it beside its name; nil says nothing.
 	detail func(next service.Desired) string
 	// bySagas says that it is decided by the service's sagas too.
@@ -117,7 +116,7 @@ type standing struct {
 // to the catalog that it was made from: what is recorded as true meanwhile has
 // it decided anew.
 func (a *API) verb(ctx context.Context, v verb, edit func(standing) (service.Desired, error)) (int32, error) {
-	author := service.Author{By: by(ctx, v.by), At: a.Now()}
+	author := service.Author{By: principal(ctx), At: a.Now()}
 	return a.changeBound(ctx, v.service, v.name, func(c *change) error {
 		s, err := a.stands(ctx, v, *c.old)
 		if err != nil {

@@ -82,7 +82,7 @@ func TestTrafficIsDividedBoundToTheGenerationThatWasRead(t *testing.T) {
 			t.Error("what was refused changed something")
 		}
 		r, err := w.services.SetTraffic(w.ctx, connect.NewRequest(&fairleadv1.SetTrafficRequest{
-			Service: "hello", ExpectedGeneration: 2, Traffic: split, Tags: map[string]string{"blue": "hello-00002"}, By: "ann",
+			Service: "hello", ExpectedGeneration: 2, Traffic: split, Tags: map[string]string{"blue": "hello-00002"},
 		}))
 		if err != nil {
 			t.Fatal(err)
@@ -121,7 +121,7 @@ func TestARollbackSaysWhatItWillChooseAndThenChoosesThat(t *testing.T) {
 		if w.everything() != before {
 			t.Error("looking changed something")
 		}
-		r, err := w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedGeneration: 2, ExpectedRevision: "hello-00001", By: "ann"}))
+		r, err := w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedGeneration: 2, ExpectedRevision: "hello-00001"}))
 		if err != nil {
 			t.Fatal(err)
 		}

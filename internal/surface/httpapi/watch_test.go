@@ -97,10 +97,10 @@ func TestADeployThatIsSupersededSaysByWhat(t *testing.T) {
 		p := w.watch(1)
 		w.put(service.KindSaga, "hello.s1", record(1, saga.Running, step("queue", "running", "")))
 		p.until("queue running")
-		w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"other"}}, By: "bob"})
+		w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"other"}}})
 		w.put(service.KindSaga, "hello.s1", record(1, saga.Superseded, step("queue", "failed", "superseded")))
 		p.until("")
-		if p.end.Outcome != "superseded" || !strings.Contains(p.end.Reason, "generation 2") || !strings.Contains(p.end.Reason, "bob") {
+		if p.end.Outcome != "superseded" || !strings.Contains(p.end.Reason, "generation 2") || !strings.Contains(p.end.Reason, "ann") {
 			t.Errorf("ended %v", p.end)
 		}
 	})
