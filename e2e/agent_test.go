@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -12,7 +14,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 )
 
 // agentCaller is a program of another language, as far as an agent can tell: it
@@ -29,8 +30,8 @@ func newAgentCaller(t *testing.T, socket, service string) *agentCaller {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}
 	c := &agentCaller{
-		t: t, service: service, agent: &http.Client{Transport: &http.Transport{DialContext: dial}, Timeout: 10 * time.Second},
-		callees: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 10 * time.Second},
+		t: t, service: service, agent: &http.Client{Transport: &http.Transport{DialContext: dial}, Timeout: hangTimeout},
+		callees: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: hangTimeout},
 	}
 	t.Cleanup(c.agent.CloseIdleConnections)
 	return c
@@ -111,7 +112,7 @@ func (c *agentCaller) calls(n int) {
 func (f *fleet) startAgent(identity, socket string) *process {
 	f.t.Helper()
 	p := f.start("agent", "--identity", identity, "--control", f.api, "--socket", socket, "--data", filepath.Join(f.data, "machine"), "--ops", "127.0.0.1:0", "--listen", "127.0.0.1:0")
-	p.waitFor("agent is up", 20*time.Second)
+	p.waitFor("agent is up")
 	return p
 }
 
@@ -123,9 +124,10 @@ func TestAnAgentsCallerDoesNotFailWhileEverythingElseIsKilledForGoodAndTheAgentI
 	f.must("deploy", "hello", "--instances", "3", "--", testapp)
 	a := f.startAgent(identity, socket)
 	c := newAgentCaller(t, socket, "hello")
-	eventually(t, time.Minute, "the agent knows all three", func() bool {
+	eventually(t, "the agent knows all three", func() bool {
 		return strings.Count(f.run("resolve", "hello", "--agent", socket, "--wait", "1s").stdout, "eligible") == 3
 	})
+
 	c.calls(100)
 	if out := f.must("resolve", "hello", "--agent", socket).stdout; !strings.Contains(out, "from stream; the plane was heard") || strings.Count(out, "eligible") != 3 {
 		t.Errorf("it holds:\n%s", out)

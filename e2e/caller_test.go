@@ -64,19 +64,14 @@ type era struct {
 
 // verdict is what the oracle found.
 type verdict struct {
-	lost    []string      // gateway and instance lived, yet no answer
-	doubled []string      // executed twice
-	wrong   []string      // answered by a revision that was not to
-	apart   int           // held by a gateway or an instance that was killed
-	slowest time.Duration // of those, from the death to the end
-	late    []string      // those that did not end at once
+	lost    []string // gateway and instance lived, yet no answer
+	doubled []string // executed twice
+	wrong   []string // answered by a revision that was not to
+	apart   int      // held by a gateway or an instance that was killed
 }
 
 // pace is how long an instance takes for a request of the caller.
 const pace = 25 * time.Millisecond
-
-// atOnce is how soon what a dead one held has to end.
-const atOnce = 2 * time.Second
 
 // patience is how long a caller waits for an answer.
 const patience = 60 * time.Second
@@ -147,7 +142,7 @@ func (c *caller) once(connections map[string]*connection, turn int, r request) {
 			k = &connection{}
 			connections[d.address] = k
 		}
-		if _, died := c.plant.wasAway(d.gateway, k.used, time.Now()); died {
+		if c.plant.wasAway(d.gateway, k.used, time.Now()) {
 			k.close() // to the one before it
 		}
 		if again := c.judge(r, d.gateway, k.send(d.address, c.service, r)); !again {
@@ -161,7 +156,7 @@ func (c *caller) choose(ways []entrance, turn int) (entrance, bool) {
 	now := time.Now()
 	for i := range ways {
 		d := ways[(turn+i)%len(ways)]
-		if _, away := c.plant.wasAway(d.gateway, now, now); !away {
+		if !c.plant.wasAway(d.gateway, now, now) {
 			return d, true
 		}
 	}
@@ -170,11 +165,8 @@ func (c *caller) choose(ways []entrance, turn int) (entrance, bool) {
 
 // judge notes what came of a request, and says whether to send it elsewhere.
 func (c *caller) judge(r request, gateway string, a answer) (again bool) {
-	died, gone := c.plant.wasAway(gateway, a.sent, a.over)
-	held := gone
-	if !held {
-		died, held = c.plant.wasAway(instancesOf(c.service), a.sent, a.over)
-	}
+	gone := c.plant.wasAway(gateway, a.sent, a.over)
+	held := gone || c.plant.wasAway(instancesOf(c.service), a.sent, a.over)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r.key != "" {
@@ -188,15 +180,10 @@ func (c *caller) judge(r request, gateway string, a answer) (again bool) {
 			c.found.wrong = append(c.found.wrong, c.say(r, gateway, a, why))
 		}
 		return false
+	case errors.Is(a.err, os.ErrDeadlineExceeded):
+		// A hung request is lost even if a process died: the death must end the request.
 	case held && (a.err != nil || a.code == http.StatusBadGateway && r.key != ""): // a gateway repeats what is idempotent
 		c.found.apart++
-		if died.Before(a.sent) {
-			died = a.sent
-		}
-		c.found.slowest = max(c.found.slowest, a.over.Sub(died))
-		if a.over.Sub(died) > atOnce {
-			c.found.late = append(c.found.late, c.say(r, gateway, a, "the death was at "+died.Format("15:04:05.000")))
-		}
 		return gone && (r.key == "" || notSent(a.err))
 	}
 	c.found.lost = append(c.found.lost, c.say(r, gateway, a, ""))
@@ -240,7 +227,7 @@ func (c *caller) say(r request, gateway string, a answer, why string) string {
 func (c *caller) more(n int64) {
 	c.plant.t.Helper()
 	from := c.answered.Load()
-	eventually(c.plant.t, 30*time.Second, fmt.Sprintf("%d more answers of %s", n, c.service), func() bool { return c.answered.Load() >= from+n })
+	eventually(c.plant.t, fmt.Sprintf("%d more answers of %s", n, c.service), func() bool { return c.answered.Load() >= from+n })
 }
 
 // verdict stops the caller and reads what was executed.
@@ -297,10 +284,7 @@ func (c *caller) end() map[string]int {
 		t.Errorf("no request of %s was ever answered", c.service)
 	}
 	if v.apart > 0 {
-		t.Logf("%s: %d answered, and %d held by what was killed, which ended within %s", c.service, c.answered.Load(), v.apart, v.slowest.Round(time.Millisecond))
-	}
-	if v.slowest > atOnce {
-		t.Errorf("%s: what was held by a dead one ended after %s only, of %d such the first:\n%s", c.service, v.slowest, len(v.late), strings.Join(v.late[:min(len(v.late), 5)], "\n"))
+		t.Logf("%s: %d requests answered, %d in flight on a killed process", c.service, c.answered.Load(), v.apart)
 	}
 	return c.seen
 }

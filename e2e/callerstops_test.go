@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -6,7 +8,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
@@ -21,7 +22,7 @@ func TestNothingThatACallerMayPickIsStoppedByADeployARestartAFewerOrACollection(
 	f.must("identity", "caller", "batch", "--out", identity)
 	f.must("deploy", "hello", "--instances", "3", "--", testapp)
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
-	c.waitFor("first 200 OK", 20*time.Second)
+	c.waitFor("first 200 OK")
 	for _, step := range [][]string{
 		{"deploy", "hello", "--", testapp2},
 		{"restart", "hello"},
@@ -42,7 +43,7 @@ func TestNothingThatACallerMayPickIsStoppedByADeployARestartAFewerOrACollection(
 		}
 		return true
 	}
-	eventually(t, time.Minute, "the first revision is collected", gone)
+	eventually(t, "the first revision is collected", gone)
 	table := f.must("routes", "hello").stdout
 	for _, who := range []string{"hello-00003", "gateway/", "caller/batch", "current"} {
 		if !strings.Contains(table, who) {
@@ -62,10 +63,11 @@ func TestAStopWaitsForACallerAtARelayThatTakesNothingAndSaysSo(t *testing.T) {
 	r := f.startRelay("r-1", porttest.Free(t), "--token", f.token("relay"))
 	f.must("deploy", "hello", "--instances", "3", "--", testapp)
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
-	c.waitFor("first 200 OK", 20*time.Second)
-	eventually(t, 30*time.Second, "the caller is at the relay", func() bool {
+	c.waitFor("first 200 OK")
+	eventually(t, "the caller is at the relay", func() bool {
 		return strings.Contains(f.run("subscribers", "hello").stdout, "via r-1")
 	})
+
 	c.more(100)
 	f.must("restart", "hello")
 	c.more(100)
@@ -75,20 +77,21 @@ func TestAStopWaitsForACallerAtARelayThatTakesNothingAndSaysSo(t *testing.T) {
 	c.signal(syscall.SIGSTOP)
 	done := make(chan result, 1)
 	go func() { done <- f.run("scale", "hello", "1") }()
-	eventually(t, 20*time.Second, "status says for whom the stop waits", func() bool {
+	eventually(t, "status says for whom the stop waits", func() bool {
 		return regexp.MustCompile(`waits +the stop of instance \S+ \(.*\) waits for 1 caller \(1 at relay/r-1\); it goes on at `).MatchString(f.run("status", "hello").stdout)
 	})
+
 	if out := f.must("explain", "hello").stdout; !strings.Contains(out, "waits for 1 caller (1 at relay/r-1)") {
 		t.Errorf("explain does not say it:\n%s", out)
 	}
 	if res := <-done; res.code != 0 {
 		t.Errorf("the stop did not go on: exit %d: %s", res.code, res.all())
 	}
-	eventually(t, 30*time.Second, "one instance is left", func() bool { return len(f.status("hello").Instances) == 1 })
+	eventually(t, "one instance is left", func() bool { return len(f.status("hello").Instances) == 1 })
 	c.signal(syscall.SIGCONT)
 	c.more(100)
 	c.signal(syscall.SIGTERM)
-	if err := c.wait(20 * time.Second); err != nil {
+	if err := c.wait(); err != nil {
 		t.Error(err)
 	}
 	r.signal(syscall.SIGTERM)

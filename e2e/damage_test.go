@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -10,7 +12,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
 // sql runs sqlite3 on the plant's store, as an operator may.
@@ -68,7 +69,7 @@ func TestRoutesDamagedInTheStoreAreRepairedWithinAPassAndNoRequestFails(t *testi
 	p.deployAll("2", services...)
 	var callers []*caller
 	for _, s := range services {
-		p.agree(s, s+"-00002", 20*time.Second)
+		p.agree(s, s+"-00002")
 		callers = append(callers, p.call(s, 2, s+"-00002"))
 	}
 	callers[3].expect("aged-00002", "aged-00001") // which is what is published until the repair
@@ -83,10 +84,10 @@ func TestRoutesDamagedInTheStoreAreRepairedWithinAPassAndNoRequestFails(t *testi
 	damage()
 	p.control.again()
 	for round, want := range []string{"5", "10"} {
-		eventually(t, 20*time.Second, want+" repairs are counted", func() bool { return p.repairs() == want })
+		eventually(t, want+" repairs are counted", func() bool { return p.repairs() == want })
 		for i, s := range services {
 			callers[i].more(40)
-			p.agree(s, s+"-00002", 20*time.Second)
+			p.agree(s, s+"-00002")
 			if out := p.must("events", s).stdout; strings.Count(out, "published again") != round+1 {
 				t.Errorf("the history of %s does not say each time that its routes were repaired:\n%s", s, out)
 			}
@@ -104,7 +105,7 @@ func TestAGatewaysFileThatIsDamagedIsSetAsideSaidAndWrittenAnew(t *testing.T) {
 	t.Parallel()
 	p := newPlant(t, plantOptions{})
 	p.deploy("hello")
-	p.agree("hello", "hello-00001", 10*time.Second)
+	p.agree("hello", "hello-00001")
 	gw := p.gateways[0]
 	file := filepath.Join(p.data, "gateway", gw.name, "routes")
 	old, err := os.ReadFile(file)
@@ -112,7 +113,7 @@ func TestAGatewaysFileThatIsDamagedIsSetAsideSaidAndWrittenAnew(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.deploy("hello", "--env", "A=b")
-	p.agree("hello", "hello-00002", 10*time.Second)
+	p.agree("hello", "hello-00002")
 	c := p.call("hello", 4, "hello-00002")
 	whole := func() bool {
 		b, err := os.ReadFile(file)
@@ -133,11 +134,12 @@ func TestAGatewaysFileThatIsDamagedIsSetAsideSaidAndWrittenAnew(t *testing.T) {
 			t.Fatal(err)
 		}
 		gw.process = p.startCommand(gw.command())
-		eventually(t, 20*time.Second, "a gateway whose file was "+what+" answers as before", func() bool {
+		eventually(t, "a gateway whose file was "+what+" answers as before", func() bool {
 			return p.answeredBy(gw.name, "hello") == "hello-00002"
 		})
+
 		p.back(gw.name, 0) // for the callers
-		eventually(t, 10*time.Second, "its file is written anew after it was "+what, whole)
+		eventually(t, "its file is written anew after it was "+what, whole)
 		if what != "aged" && !strings.Contains(gw.out.String(), "set aside") {
 			t.Errorf("a file that was %s is not said to be set aside:\n%s", what, gw.out)
 		}
@@ -150,7 +152,7 @@ func TestAGatewayWhoseFileIsDamagedAndThatFindsNoControlSaysSoUntilItFindsOne(t 
 	t.Parallel()
 	p := newPlant(t, plantOptions{})
 	p.deploy("hello")
-	p.agree("hello", "hello-00001", 10*time.Second)
+	p.agree("hello", "hello-00001")
 	c := p.call("hello", 4, "hello-00001")
 	gw := p.gateways[0]
 	file := filepath.Join(p.data, "gateway", gw.name, "routes")
@@ -160,12 +162,13 @@ func TestAGatewayWhoseFileIsDamagedAndThatFindsNoControlSaysSoUntilItFindsOne(t 
 		t.Fatal(err)
 	}
 	gw.process = p.startCommand(gw.command())
-	eventually(t, 20*time.Second, "it refuses, and says that it has no table", func() bool {
+	eventually(t, "it refuses, and says that it has no table", func() bool {
 		return strings.HasPrefix(p.answeredBy(gw.name, "hello"), "503")
 	})
+
 	c.more(100) // by the other one
 	p.control.again()
-	eventually(t, 10*time.Second, "it answers once there is a control", func() bool { return p.answeredBy(gw.name, "hello") == "hello-00001" })
+	eventually(t, "it answers once there is a control", func() bool { return p.answeredBy(gw.name, "hello") == "hello-00001" })
 	p.back(gw.name, 0) // for the callers
 	c.more(100)
 	c.end()
@@ -176,13 +179,13 @@ func TestAStoreRestoredFromAnHourAgoStopsNothingThatServes(t *testing.T) {
 	p := newPlant(t, plantOptions{})
 	store := filepath.Join(p.data, "control", "store.db")
 	p.deployAll("1", "hello", "still")
-	p.agree("hello", "hello-00001", 10*time.Second)
+	p.agree("hello", "hello-00001")
 	p.sql(".backup " + store + ".copy")
 	p.deployAll("2", "hello", "later")
 	p.deployAll("3", "hello")
-	p.agree("hello", "hello-00003", 10*time.Second)
+	p.agree("hello", "hello-00003")
 	p.collected("hello", "hello-00001")
-	p.agree("later", "later-00001", 10*time.Second)
+	p.agree("later", "later-00001")
 	pid := p.status("still").Instances[0].Pid
 	hello, still, later := p.call("hello", 3), p.call("still", 2, "still-00001"), p.call("later", 2, "later-00001")
 	hello.more(100)
@@ -196,9 +199,9 @@ func TestAStoreRestoredFromAnHourAgoStopsNothingThatServes(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.control.again()
-	p.control.waitFor("the store is older than the world", 20*time.Second)
+	p.control.waitFor("the store is older than the world")
 	// The plane follows the store, and what that does not know is served on and named.
-	p.agree("hello", "hello-00001", 30*time.Second)
+	p.agree("hello", "hello-00001")
 	hello.expect("hello-00001")
 	for _, c := range []*caller{hello, still, later} {
 		c.more(60)

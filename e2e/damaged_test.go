@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -6,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/oklog/ulid/v2"
 
@@ -82,7 +83,7 @@ func TestAServiceThatCannotBeRepairedDelaysNoOtherAndARevisionMarkedServingThatN
 	callers["marked"] = p.call("marked", 2)
 	f.at(t, crashpoints.NotLanded, "event marked.", "deploy finalize:")
 	p.fails("it failed, as the case asks for", p.deployArgs("marked", "--env", "A=b")...)
-	p.agree("marked", one("marked"), 10*time.Second)
+	p.agree("marked", one("marked"))
 
 	for _, s := range []string{"hello", "before", "zulu", "marked"} {
 		p.away(instancesOf(s))
@@ -100,25 +101,25 @@ func TestAServiceThatCannotBeRepairedDelaysNoOtherAndARevisionMarkedServingThatN
 		m.again()
 	}
 	for _, s := range others {
-		p.agree(s, one(s), 20*time.Second)
+		p.agree(s, one(s))
 		p.back(instancesOf(s), noticed)
 		callers[s].more(20)
 		callers[s].expect(one(s), two(s))
 		p.must(p.deployArgs(s, "--env", "A=b")...)
-		p.agree(s, two(s), 10*time.Second)
+		p.agree(s, two(s))
 		callers[s].expect(two(s))
 		callers[s].end()
 	}
-	p.agree("marked", one("marked"), 20*time.Second)
+	p.agree("marked", one("marked"))
 	p.back(instancesOf("marked"), noticed)
-	p.control.waitFor(`msg="a service could not be brought to what is wanted" part=control service=hello`, 10*time.Second)
-	p.agree("marked", two("marked"), again)
+	p.control.waitFor(`msg="a service could not be brought to what is wanted" part=control service=hello`)
+	p.agree("marked", two("marked"))
 	if s := p.status("marked"); len(s.Revisions) != 2 {
 		t.Errorf("a sibling was minted: %+v", s.Revisions)
 	}
 	callers["marked"].end()
 	refused.lift()
-	p.agree("hello", one("hello"), again)
+	p.agree("hello", one("hello"))
 }
 
 func TestWhatAKilledInstanceHeldEndsAtOnceAndNothingElseIsLost(t *testing.T) {
@@ -129,7 +130,7 @@ func TestWhatAKilledInstanceHeldEndsAtOnceAndNothingElseIsLost(t *testing.T) {
 	for _, host := range p.hosts {
 		c.more(100)
 		p.killInstances("hello", host.name)
-		eventually(t, 20*time.Second, "it is started again", func() bool {
+		eventually(t, "it is started again", func() bool {
 			n := 0
 			for _, i := range p.status("hello").Instances {
 				if i.State == "live" {
@@ -138,6 +139,7 @@ func TestWhatAKilledInstanceHeldEndsAtOnceAndNothingElseIsLost(t *testing.T) {
 			}
 			return n == 2
 		})
+
 		c.more(100)
 	}
 	c.end()

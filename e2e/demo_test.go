@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -6,7 +8,6 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 )
 
 func TestTheDemoLeavesNothingRunningAfterTheCtrlCOfATerminal(t *testing.T) {
@@ -16,7 +17,7 @@ func TestTheDemoLeavesNothingRunningAfterTheCtrlCOfATerminal(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal's foreground group
 	cmd.Env = []string{"PATH=" + filepath.Dir(fairlead) + ":" + os.Getenv("PATH"), "TMPDIR=" + w.data}
 	demo := w.startCommand(cmd)
-	demo.waitFor("It stays up until Ctrl-C", 2*time.Minute)
+	demo.waitFor("It stays up until Ctrl-C")
 	// With what runs out of the folder are the demo's own processes, which have it as TMPDIR.
 	if n := len(processesOf(w.data)); n < 3 {
 		t.Fatalf("%d processes run, expected the script, everything in one, and instances", n)
@@ -24,7 +25,7 @@ func TestTheDemoLeavesNothingRunningAfterTheCtrlCOfATerminal(t *testing.T) {
 	if err := syscall.Kill(-cmd.Process.Pid, syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	if err := demo.wait(time.Minute); err != nil {
+	if err := demo.wait(); err != nil {
 		t.Errorf("the demo ended with %v", err)
 	}
 	if left := processesOf(w.data); len(left) != 0 {

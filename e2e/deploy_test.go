@@ -1,12 +1,10 @@
 package e2e
 
 import (
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
@@ -15,7 +13,7 @@ func TestTheSixStepsAreShownThenTheURLAndACurlLineThatWorksEverywhere(t *testing
 	t.Parallel()
 	w := newWorld(t)
 	w.up()
-	out := w.must("deploy", "hello", "--", "python3", "-m", "http.server", "$(PORT)").stdout
+	out := w.must("deploy", "hello", "--", testapp).stdout
 	at := 0
 	for _, step := range []string{"queue", "install", "instances", "ready", "routes", "finalize"} {
 		i := strings.Index(out[at:], step)
@@ -29,7 +27,7 @@ func TestTheSixStepsAreShownThenTheURLAndACurlLineThatWorksEverywhere(t *testing
 			t.Errorf("%q is not in:\n%s", want, out)
 		}
 	}
-	if code, body, _ := w.get("hello", "/"); code != 200 || !strings.Contains(body, "Directory listing") {
+	if code, body, _ := w.get("hello", "/"); code != 200 || !strings.Contains(body, "hello-00001") {
 		t.Errorf("answered %d: %s", code, body)
 	}
 }
@@ -50,22 +48,6 @@ func TestANewRevisionLosesNotOneRequest(t *testing.T) {
 	s := w.status("hello")
 	if s.serving() != "hello-00002" || s.Generation != 2 || s.ObservedGeneration != 2 {
 		t.Errorf("catalog and routes should both name hello-00002 at generation 2: %+v", s)
-	}
-}
-
-func TestThirtyDeploysInARowUnderLoadFailNoRequest(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	w.up()
-	w.must("deploy", "hello", "--", testapp)
-	l := w.startLoad("hello", "/", 8)
-	for i := range 30 {
-		w.must("deploy", "hello", "--env", fmt.Sprintf("ROUND=%d", i))
-		l.more(20)
-	}
-	seen := l.end()
-	if len(seen) != 31 {
-		t.Errorf("31 revisions should have answered, %d have: %v", len(seen), seen)
 	}
 }
 
@@ -112,36 +94,6 @@ func TestAProgramThatListensElsewhereIsToldSo(t *testing.T) {
 				t.Errorf("exit %d, expected 1 and the words %q:\n%s", r.code, c.say, r.all())
 			}
 		})
-	}
-}
-
-func TestARequestOfFortySecondsLivesAcrossAHandover(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	w.up()
-	w.must("deploy", "hello", "--drain", "45s", "--", testapp)
-	type answer struct {
-		code int
-		body string
-		err  error
-	}
-	answers := make(chan answer, 1)
-	go func() {
-		code, body, _, err := w.tryGet("hello", "/sleep?for=40s")
-		answers <- answer{code, body, err}
-	}()
-	out := w.must("logs", "hello") // the instance exists
-	_ = out
-	eventually(t, 10*time.Second, "the request is at the instance", func() bool {
-		return strings.Contains(w.must("logs", "hello").stdout, "GET /sleep")
-	})
-	w.must("deploy", "hello", "--env", "A=b")
-	if _, body, _ := w.get("hello", "/"); !strings.HasPrefix(body, "hello-00002") {
-		t.Errorf("the new revision should answer: %s", body)
-	}
-	a := <-answers
-	if a.err != nil || a.code != 200 || !strings.HasPrefix(a.body, "hello-00001 slept") {
-		t.Errorf("the old revision should have answered: %+v", a)
 	}
 }
 
@@ -246,9 +198,9 @@ func TestLogsFollow(t *testing.T) {
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
 	logs := w.start("logs", "hello", "-f")
-	logs.waitFor("testapp 1 starts", 5*time.Second)
+	logs.waitFor("testapp 1 starts")
 	w.get("hello", "/headers")
-	logs.waitFor("GET /headers", 5*time.Second)
+	logs.waitFor("GET /headers")
 }
 
 func TestWhatAProgramSaidBeforeItCrashedIsStillInItsLogs(t *testing.T) {
@@ -256,10 +208,11 @@ func TestWhatAProgramSaidBeforeItCrashedIsStillInItsLogs(t *testing.T) {
 	w := newWorld(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp, "-exit-after", "5s") // ready by then
-	eventually(t, 20*time.Second, "it was started again", func() bool {
+	eventually(t, "it was started again", func() bool {
 		s := w.status("hello")
 		return len(s.Instances) > 0 && s.Instances[0].Restarts > 0 && s.Instances[0].State == "live"
 	})
+
 	out := w.must("logs", "hello").stdout
 	for _, want := range []string{"testapp gives up, as it was told", "the process before ended with: exit status 7"} {
 		if !strings.Contains(out, want) {

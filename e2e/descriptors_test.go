@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -41,12 +43,12 @@ func TestAProcessWithoutFileDescriptorsSaysSoAndAcceptsAgain(t *testing.T) {
 		}
 		idle = append(idle, c)
 	}
-	line := up.waitFor("cannot accept connections", 10*time.Second)
+	line := up.waitFor("cannot accept connections")
 	if !strings.Contains(line, "too many open files") || !strings.Contains(line, "requests") {
 		t.Errorf("it says %q", line)
 	}
 	hangUp()
-	eventually(t, 20*time.Second, "requests are answered again", func() bool {
+	eventually(t, "requests are answered again", func() bool {
 		client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+w.gateway+"/", nil)
 		if err != nil {
@@ -60,6 +62,7 @@ func TestAProcessWithoutFileDescriptorsSaysSoAndAcceptsAgain(t *testing.T) {
 		defer resp.Body.Close()
 		return resp.StatusCode == http.StatusOK
 	})
+
 	resp, err := http.Get("http://" + w.ops + "/metrics")
 	if err != nil {
 		t.Fatal(err)

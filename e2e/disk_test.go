@@ -1,25 +1,12 @@
+//go:build privileged
+
 package e2e
 
 import (
-	"os"
 	"os/exec"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
 )
-
-// ownDisk mounts a small disk as the data folder, in a namespace of its own. What
-// it returns runs a command there.
-func (w *world) ownDisk(size string) (enter []string) {
-	w.t.Helper()
-	if os.Getuid() != 0 {
-		w.t.Fatal("this test mounts a small disk in a namespace of its own: run it as root")
-	}
-	p := w.startCommand(exec.Command("unshare", "-m", "sh", "-ec", "mount -t tmpfs -o size="+size+",mode=755 none "+w.data+" && echo mounted && exec sleep infinity"))
-	p.waitFor("mounted", 10*time.Second)
-	return []string{"nsenter", "-t", strconv.Itoa(p.cmd.Process.Pid), "-m"}
-}
 
 // shell runs a command where the installation is.
 func (w *world) shell(command string) {
@@ -43,9 +30,10 @@ func TestOnAFullDiskWhatIsServedGoesOnAndADeletionIsStillRecorded(t *testing.T) 
 	if r.code == 0 || !strings.Contains(r.all(), "full") {
 		t.Errorf("a deploy on a full disk: exit %d, expected a refusal that says that the disk is full:\n%s", r.code, r.all())
 	}
-	eventually(t, 10*time.Second, "the hosts are said to take nothing", func() bool {
+	eventually(t, "the hosts are said to take nothing", func() bool {
 		return strings.Count(p.run("hosts").stdout, "takes no more instances: ") == len(p.hosts)
 	})
+
 	c.more(200)
 	if r := p.run("delete", "other"); r.code != 0 {
 		t.Errorf("a deletion on a full disk: exit %d\n%s", r.code, r.all())
@@ -58,9 +46,10 @@ func TestOnAFullDiskWhatIsServedGoesOnAndADeletionIsStillRecorded(t *testing.T) 
 	c.more(200)
 	c.expect() // whichever of them serves then
 	p.shell("rm " + p.data + "/filler")
-	eventually(t, 60*time.Second, "deploys go on once there is room", func() bool {
+	eventually(t, "deploys go on once there is room", func() bool {
 		return p.run("deploy", "hello", "--env", "C=d").code == 0
 	})
+
 	c.more(50)
 	c.end()
 }

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -5,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
@@ -38,14 +39,15 @@ func TestADrillOnARunningSystemShowsThatNotOneCallFailsWithoutControl(t *testing
 	l := f.startLoad("hello", "/", 4)
 	l.more(50)
 	d := f.start("drill", "control-plane", "--for", "6s", "--yes", "-o", "json")
-	eventually(t, 10*time.Second, "control stays away, and its API says so", func() bool {
+	eventually(t, "control stays away, and its API says so", func() bool {
 		return strings.Contains(f.run("status", "hello").all(), "a drill keeps control away")
 	})
+
 	if r := f.run("drill", "control-plane", "--yes"); r.code == 0 || !strings.Contains(r.all(), "a drill is under way") {
 		t.Errorf("a second one: exit %d\n%s", r.code, r.all())
 	}
 	l.more(100)
-	if err := d.wait(90 * time.Second); err != nil {
+	if err := d.wait(); err != nil {
 		t.Fatalf("the drill: %v\n%s", err, d.out)
 	}
 	l.more(50)
@@ -62,10 +64,11 @@ func TestADrillOnARunningSystemShowsThatNotOneCallFailsWithoutControl(t *testing
 		t.Errorf("the verdict: %+v", v)
 	}
 	// What control learns on its return makes new views, which take a moment to arrive.
-	eventually(t, 20*time.Second, "the gateway holds the newest view", func() bool {
+	eventually(t, "the gateway holds the newest view", func() bool {
 		held, by := f.must("propagation", "hello").stdout, f.must("subscribers", "hello").stdout
 		return strings.Contains(held, "held by 1 that are connected") && strings.Contains(by, "gateway/gw") && strings.Contains(by, "current")
 	})
+
 	f.must("deploy", "hello", "--env", "A=b") // it leads as before
 }
 
@@ -82,15 +85,16 @@ func TestADrillEndsByItselfThoughItsCommandIsKilledAndNotWithoutBeingAsked(t *te
 		}
 	}
 	d := f.start("drill", "control-plane", "--for", "5s", "--yes")
-	d.waitFor("control is away", 10*time.Second)
+	d.waitFor("control is away")
 	d.kill()
-	eventually(t, 60*time.Second, "control leads again", func() bool {
+	eventually(t, "control leads again", func() bool {
 		return strings.Contains(f.run("events", "hello").stdout, "a drill kept control away for 5s")
 	})
+
 	d = f.start("drill", "control-plane", "--for", "10m", "--yes")
-	d.waitFor("control is away", 10*time.Second)
+	d.waitFor("control is away")
 	f.must("drill", "end")
-	if err := d.wait(60 * time.Second); err == nil || !strings.Contains(d.out.String(), "it was ended early") {
+	if err := d.wait(); err == nil || !strings.Contains(d.out.String(), "it was ended early") {
 		t.Errorf("one that was ended early: %v\n%s", err, d.out)
 	}
 }
@@ -103,8 +107,8 @@ func TestADrillAsksForCallersAtRelaysByTheTableAndForThoseWhoWentOverToOne(t *te
 	f.startRelay("r-1", relayAt, "--token", f.token("relay"))
 	f.must("identity", "caller", "batch", "--out", identity)
 	c := f.startCallerAt("hello", filepath.Join(f.data, "state"), identity, relayAt)
-	c.waitFor("first 200 OK", 20*time.Second)
-	eventually(t, 20*time.Second, "the caller is in the table", func() bool { return strings.Contains(f.run("routes", "hello").stdout, "caller/batch via r-1") })
+	c.waitFor("first 200 OK")
+	eventually(t, "the caller is in the table", func() bool { return strings.Contains(f.run("routes", "hello").stdout, "caller/batch via r-1") })
 	r := f.run("drill", "control-plane", "--for", "5s", "--yes", "-o", "json")
 	c.end()
 	var v drilled

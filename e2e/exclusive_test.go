@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -6,7 +8,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 )
 
 // executedBy are the revisions in the order in which they executed requests,
@@ -40,11 +41,11 @@ func TestUnderAnExclusiveHandoverOldAndNewNeverRunAtOnceAndRequestsWait(t *testi
 	solo.expect("solo-00001", "solo-00002")
 	d := p.start(release("2")...)
 	waits := regexp.MustCompile(`requests are held since [0-9:]+, and [1-9][0-9]* waits? \(.*\n  they wait for `)
-	eventually(t, 20*time.Second, "explain says how many requests wait, and for what", func() bool { return waits.MatchString(p.must("explain", "solo").stdout) })
-	if err := d.wait(again); err != nil {
+	eventually(t, "explain says how many requests wait, and for what", func() bool { return waits.MatchString(p.must("explain", "solo").stdout) })
+	if err := d.wait(); err != nil {
 		t.Errorf("the deploy ended with %v:\n%s", err, d.out)
 	}
-	p.agree("solo", "solo-00002", 10*time.Second)
+	p.agree("solo", "solo-00002")
 	solo.expect("solo-00002")
 	solo.more(100)
 
@@ -54,12 +55,12 @@ func TestUnderAnExclusiveHandoverOldAndNewNeverRunAtOnceAndRequestsWait(t *testi
 		t.Errorf("exit %d, expected 1 and to be told what serves:\n%s", r.code, r.all())
 	}
 	p.must("abort", "solo")
-	p.agree("solo", "solo-00002", 20*time.Second)
+	p.agree("solo", "solo-00002")
 	solo.more(100)
 
 	shared.expect("shared-00001", "shared-00002")
 	p.deploy("shared", "--env", "A=b")
-	p.agree("shared", "shared-00002", 10*time.Second)
+	p.agree("shared", "shared-00002")
 	shared.expect("shared-00002")
 	shared.more(100)
 	if r := p.run("traffic", "shared", "shared-00001=50", "shared-00002=50"); r.code == 0 || !strings.Contains(r.all(), "group") {

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -19,7 +21,7 @@ import (
 // faulty builds, once, the binary whose controller has faults as a file asks for.
 var faulty = sync.OnceValues(func() (string, error) {
 	path := filepath.Join(filepath.Dir(fairlead), "fairlead-faulty")
-	if out, err := exec.Command("go", "build", "-tags", "crashpoints", "-o", path, "../cmd/fairlead").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", raceFlag, "-tags", "crashpoints", "-o", path, "../cmd/fairlead").CombinedOutput(); err != nil {
 		return "", fmt.Errorf("cannot build the binary with crash points: %w\n%s", err, out)
 	}
 	return path, nil
@@ -113,9 +115,9 @@ func (r rule) hits() int {
 }
 
 // hit waits until it has happened so often.
-func (r rule) hit(times int, within time.Duration) {
+func (r rule) hit(times int) {
 	r.t.Helper()
-	eventually(r.t, within, fmt.Sprintf("%s at %v", r.Fault, r.Call), func() bool { return r.hits() >= times })
+	eventually(r.t, fmt.Sprintf("%s at %v", r.Fault, r.Call), func() bool { return r.hits() >= times })
 }
 
 func TestANormalBinaryHoldsNoCrashPoints(t *testing.T) {

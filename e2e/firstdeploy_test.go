@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -62,7 +64,7 @@ func TestACallerThatSubscribesAtAnyMomentOfAFirstDeployIsNotToldThatTheServiceIs
 		}()
 		<-done
 		late := f.pickerOf(service, identity, "late-"+service)
-		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		err := late.Await(ctx, service)
 		cancel()
 		if err != nil {

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -58,7 +60,7 @@ func (c *goCaller) answered() int {
 func (c *goCaller) more(n int) {
 	c.t.Helper()
 	goal := c.answered() + n
-	for end := time.Now().Add(60 * time.Second); c.answered() < goal; time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(hangTimeout); c.answered() < goal; time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {
 			c.t.Fatalf("%d answers, want %d:\n%s", c.answered(), goal, c.out.tail(20))
 		}
@@ -69,13 +71,13 @@ func (c *goCaller) more(n int) {
 func (c *goCaller) end() {
 	c.t.Helper()
 	c.signal(syscall.SIGTERM)
-	if err := c.wait(20 * time.Second); err != nil {
+	if err := c.wait(); err != nil {
 		c.t.Errorf("the caller ended by %v", err)
 	}
-	if line := c.waitFor("in all", time.Second); !regexp.MustCompile(`^in all map\[200 OK:\d+\]$`).MatchString(line) {
+	if line := c.waitFor("in all"); !regexp.MustCompile(`^in all map\[200 OK:\d+\]$`).MatchString(line) {
 		c.t.Errorf("not all went well: %s", line)
 	}
-	c.waitFor("panics 0", time.Second)
+	c.waitFor("panics 0")
 }
 
 // readmesCaller builds the program in README.md as it stands there, but for the
@@ -122,7 +124,7 @@ func (f *fleet) runReadmes(program, identity string) string {
 // pidsOf n instances that answer at the gateway.
 func (w *world) pidsOf(service string, n int) (pids []int) {
 	w.t.Helper()
-	for end := time.Now().Add(20 * time.Second); len(pids) < n; {
+	for end := time.Now().Add(hangTimeout); len(pids) < n; {
 		if time.Now().After(end) {
 			w.t.Fatalf("%d instances answer, want %d", len(pids), n)
 		}
@@ -144,7 +146,7 @@ func TestACallerOfTheReadmesTenLinesSurvivesTheDeathOfEverythingButItsCallees(t 
 		t.Errorf("README's program, as pasted, printed:\n%s", out)
 	}
 	c := f.startCaller("payments", state, identity)
-	c.waitFor("first 200 OK", 20*time.Second)
+	c.waitFor("first 200 OK")
 	c.more(200)
 
 	pids := f.pidsOf("payments", 3)
@@ -168,7 +170,7 @@ func TestACallerOfTheReadmesTenLinesSurvivesTheDeathOfEverythingButItsCallees(t 
 		t.Errorf("README's program, in the outage, printed:\n%s", out)
 	}
 	c = f.startCaller("payments", state, identity)
-	c.waitFor("opened with a view from disk", 20*time.Second)
+	c.waitFor("opened with a view from disk")
 	c.more(300)
 	c.end()
 }
@@ -198,7 +200,7 @@ func (f *fleet) expire(dir, caller string) {
 	if err := os.WriteFile(filepath.Join(dir, "cert.pem"), cert, 0o600); err != nil {
 		f.t.Fatal(err)
 	}
-	eventually(f.t, 10*time.Second, "the identity is expired", func() bool { return f.lasts(dir) < 0 })
+	eventually(f.t, "the identity is expired", func() bool { return f.lasts(dir) < 0 })
 }
 
 // lasts is for how long the identity in a folder is good.
@@ -228,22 +230,23 @@ func TestACallerWhoseIdentityExpiredDuringTheOutagePicksOnAndRenewsItselfWhenThe
 	f.must("identity", "caller", "batch", "--out", dir)
 	f.must("deploy", "hello", "--instances", "2", "--", testapp)
 	c := f.startCaller("hello", state, dir)
-	c.waitFor("first 200 OK", 20*time.Second)
+	c.waitFor("first 200 OK")
 	c.end()
 
 	f.control.kill()
 	f.expire(dir, "batch")
 	c = f.startCaller("hello", state, dir)
-	c.waitFor("opened with a view from disk", 20*time.Second)
+	c.waitFor("opened with a view from disk")
 	c.more(100)
 	if f.lasts(dir) > 0 {
 		t.Error("it was renewed by nobody")
 	}
 	f.control = f.startControl()
-	eventually(t, time.Minute, "the identity is renewed", func() bool { return f.lasts(dir) > identity.DefaultLifetime/2 })
-	eventually(t, time.Minute, "the caller follows again", func() bool {
+	eventually(t, "the identity is renewed", func() bool { return f.lasts(dir) > identity.DefaultLifetime/2 })
+	eventually(t, "the caller follows again", func() bool {
 		return regexp.MustCompile(`caller/batch\s.*current`).MatchString(f.run("subscribers", "hello").stdout)
 	})
+
 	c.more(100)
 	c.end()
 }

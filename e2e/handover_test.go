@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -50,7 +52,7 @@ func routesTook(out string) time.Duration {
 
 func (s *soakTimes) add(h handover) { s.fresh = append(s.fresh, h) }
 
-// stuckFor is how long no request should take, however busy the machine is.
+// stuckFor is the latency above which the soak report lists a request. It fails no test.
 const stuckFor = 5 * time.Second
 
 const clock = "15:04:05.000"

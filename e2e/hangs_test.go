@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -47,9 +49,10 @@ func TestAnInstanceThatHangsIsOutThoughProbesPassAndItsCallersAreTooImpatientFor
 		})
 	}
 	stuck := w.status("hello").Instances[0]
-	eventually(t, time.Minute, "outcomes of it are known", func() bool {
+	eventually(t, "outcomes of it are known", func() bool {
 		return strings.Contains(w.must("explain", "hello/"+stuck.ID).stdout, "0% of about")
 	})
+
 	if err := syscall.Kill(stuck.Pid, syscall.SIGVTALRM); err != nil {
 		t.Fatal(err)
 	}
@@ -59,11 +62,12 @@ func TestAnInstanceThatHangsIsOutThoughProbesPassAndItsCallersAreTooImpatientFor
 			t.Log(said)
 		}
 	})
-	eventually(t, 2*time.Minute, "it is out by its callers", func() bool {
+	eventually(t, "it is out by its callers", func() bool {
 		said = w.must("explain", "hello/"+stuck.ID).stdout
 		s := w.instances("hello")[stuck.ID]
 		return s.Verdict == "ineligible" && s.Rule == "failing-callers"
 	})
+
 	if said = w.must("explain", "hello/"+stuck.ID).stdout; !strings.Contains(said, "it gave no answer to") {
 		t.Error("what its callers saw is not said")
 	}

@@ -1,18 +1,19 @@
+//go:build slow
+
 package e2e
 
 import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 )
 
 func TestWhatAHostThatIsGoneForGoodRanIsPlacedOnTheOtherWithItsCapacity(t *testing.T) {
 	t.Parallel()
 	p := newPlant(t, plantOptions{})
-	eventually(t, 10*time.Second, "both hosts are attached", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 2 })
+	eventually(t, "both hosts are attached", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 2 })
 	p.deploy("hello", "--instances", "4")
-	p.agree("hello", "hello-00001", 10*time.Second)
+	p.agree("hello", "hello-00001")
 	on := func(host string) (live []instance) {
 		for _, i := range p.status("hello").Instances {
 			if i.Host == host && i.State == "live" && alive(i.Pid) {
@@ -35,11 +36,12 @@ func TestWhatAHostThatIsGoneForGoodRanIsPlacedOnTheOtherWithItsCapacity(t *testi
 		}
 		p.back(instancesOf("hello"), noticed)
 	}
-	eventually(t, 10*time.Second, "what it ran is not shown as live any more", func() bool {
+	eventually(t, "what it ran is not shown as live any more", func() bool {
 		return len(on("h2")) == 0 && strings.Contains(p.must("status", "hello").stdout, " unheard ")
 	})
+
 	c.more(200) // by those of the other
-	eventually(t, 60*time.Second, "four instances are live on the host that is left", func() bool { return len(on("h1")) == 4 })
+	eventually(t, "four instances are live on the host that is left", func() bool { return len(on("h1")) == 4 })
 	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "host h2 said so") || !strings.Contains(out, "is not heard") {
 		t.Errorf("what it last said is not told from what is heard:\n%s", out)
 	}

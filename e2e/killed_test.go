@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -35,7 +37,7 @@ func TestControlKilledBeforeAndAfterTheRecordOfEachStepTheSameRevisionIsFinished
 				if death.hits() != 1 {
 					t.Errorf("%s: control died %d times", step, death.hits())
 				}
-				p.agree("hello", is, 10*time.Second)
+				p.agree("hello", is)
 				c.expect(is)
 				c.more(20)
 				p.finished("hello", 1, i+2)
@@ -76,7 +78,7 @@ func (p *plant) deploys(args []string, meanwhile func()) {
 	p.t.Helper()
 	d := p.start(args...)
 	meanwhile()
-	err := d.wait(again)
+	err := d.wait()
 	if d.cmd.ProcessState.ExitCode() == 3 && !strings.Contains(d.out.String(), "queue ") {
 		// Control died after the write and before its answer: who asked asks
 		// again, and follows the same deploy.
@@ -91,7 +93,7 @@ func (p *plant) deploys(args []string, meanwhile func()) {
 // dies waits until the member has ended, by itself.
 func (p *plant) dies(m *member) {
 	p.t.Helper()
-	if err := m.wait(30 * time.Second); err == nil || m.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
+	if err := m.wait(); err == nil || m.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
 		p.t.Fatalf("%s was to die by SIGKILL: %v", m.name, err)
 	}
 }
@@ -110,14 +112,15 @@ func TestEachGatewayKilledWhileRoutesArePublishedTheDeployIsFinished(t *testing.
 			c.expect(was, is)
 			slow := f.late(t, time.Second, "event hello.", at)
 			p.deploys(p.deployArgs("hello", "--env", fmt.Sprintf("ROUND=%d", n)), func() {
-				slow.hit(1, 30*time.Second)
+				slow.hit(1)
 				gateway.kill()
-				eventually(t, 20*time.Second, "it is recorded while the gateway is away", func() bool {
+				eventually(t, "it is recorded while the gateway is away", func() bool {
 					return strings.Contains(p.must("events", "hello").stdout, at+" 100% to "+is)
 				})
+
 				gateway.again()
 			})
-			p.agree("hello", is, 20*time.Second)
+			p.agree("hello", is)
 			c.expect(is)
 			c.more(50)
 			p.finished("hello", 1, n+1)
@@ -145,22 +148,22 @@ func TestEachHostKilledDuringInstallInstancesAndReadyTheDeploysAreFinished(t *te
 			started[s] = p.start(p.deployArgs(s, "--env", fmt.Sprintf("ROUND=%d", round))...)
 		}
 		deploy("readies")
-		started["readies"].waitFor("instances ", 30*time.Second)
+		started["readies"].waitFor("instances ")
 		install := f.late(t, time.Second, "prepare", fmt.Sprintf("installs-%05d on %s", round+2, host.name))
 		instances := f.late(t, time.Second, "assign", fmt.Sprintf("instances-%05d", round+2))
 		deploy("installs")
 		deploy("instances")
-		install.hit(1, 30*time.Second)
-		instances.hit(1, 30*time.Second)
+		install.hit(1)
+		instances.hit(1)
 		host.kill()
-		eventually(t, 20*time.Second, "control has noticed that the host is away", func() bool { return p.silence(host) > 0 })
+		eventually(t, "control has noticed that the host is away", func() bool { return p.silence(host) > 0 })
 		host.again()
 		for _, s := range services {
 			is := fmt.Sprintf("%s-%05d", s, round+2)
-			if err := started[s].wait(again); err != nil {
+			if err := started[s].wait(); err != nil {
 				t.Logf("%s in its first attempt:\n%s", s, started[s].out)
 			}
-			p.agree(s, is, again)
+			p.agree(s, is)
 			callers[s].expect(is)
 			callers[s].more(20)
 			if got := p.status(s); len(got.Revisions) != round+2 || got.Deployment.State != "done" {
@@ -186,10 +189,10 @@ func TestAHostThatStandsStillForSomeSecondsAtInstallFailsNoDeploy(t *testing.T) 
 		host.stop()
 		p.deploys(p.deployArgs("hello", "--env", fmt.Sprintf("ROUND=%d", i)), func() {
 			// Longer than a host waits for a word of control.
-			eventually(t, 20*time.Second, "it is silent for 6 s", func() bool { return p.silence(host) > 6*time.Second })
+			eventually(t, "it is silent for 6 s", func() bool { return p.silence(host) > 6*time.Second })
 			host.resume()
 		})
-		p.agree("hello", is, 20*time.Second)
+		p.agree("hello", is)
 		p.finished("hello", 1, i+2)
 		c.expect(is)
 		c.more(20)
@@ -207,19 +210,18 @@ func TestEverythingKilledAtOnceInMidDeployIsTakenUpAgain(t *testing.T) {
 	c.more(50)
 	c.expect(one("hello"), two("hello"))
 	p.deploys(p.deployArgs("hello", "--env", "A=b"), func() {
-		eventually(t, 20*time.Second, "the deploy is in its middle", func() bool { return p.status("hello").Deployment.Step == "ready" })
+		eventually(t, "the deploy is in its middle", func() bool { return p.status("hello").Deployment.Step == "ready" })
 		p.away(instancesOf("hello"))
 		for _, m := range append(append([]*member{p.control}, p.gateways...), p.hosts...) {
 			m.kill()
 		}
 		killStrays(t, filepath.Join(p.data, "host"))
-		p.died(instancesOf("hello"))
 		for _, m := range append(append([]*member{p.control}, p.hosts...), p.gateways...) {
 			m.again()
 		}
 		p.back(instancesOf("hello"), 0)
 	})
-	p.agree("hello", two("hello"), 20*time.Second)
+	p.agree("hello", two("hello"))
 	c.expect(two("hello"))
 	c.more(50)
 	p.finished("hello", 1, 2)
@@ -237,12 +239,12 @@ func TestTheCommandKilledInMidDeployAndStartedAgainFollowsTheSameDeploy(t *testi
 		c.expect(was, is)
 		args := p.deployArgs("hello", "--env", "STEP="+step)
 		d := p.start(args...)
-		d.waitFor(step, 30*time.Second)
+		d.waitFor(step)
 		d.kill()
 		if out := p.must(args...).all(); step == "instances" && len(out) == 0 {
 			t.Error("the second one said nothing")
 		}
-		p.agree("hello", is, 10*time.Second)
+		p.agree("hello", is)
 		c.expect(is)
 		c.more(50)
 		p.finished("hello", 1, i+2)

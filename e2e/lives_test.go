@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -5,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // The names of revisions and slots begin anew when a service is made again, and
@@ -14,7 +15,7 @@ func TestAServiceMadeAgainIsNeverAnsweredByItsEarlierLifesProcesses(t *testing.T
 	t.Parallel()
 	f := newFleet(t)
 	f.startHost("--name", "h2", "--data", filepath.Join(f.data, "h2"), "--token", f.token("host"))
-	eventually(t, 20*time.Second, "both hosts are heard", func() bool { return strings.Count(f.run("hosts").stdout, " yes ") == 2 })
+	eventually(t, "both hosts are heard", func() bool { return strings.Count(f.run("hosts").stdout, " yes ") == 2 })
 	f.must("deploy", "hello", "--instances", "2", "--", testapp)
 	away := 0 // the pid of the process on the host that is to be away
 	for _, i := range f.status("hello").Instances {
@@ -28,13 +29,14 @@ func TestAServiceMadeAgainIsNeverAnsweredByItsEarlierLifesProcesses(t *testing.T
 
 	f.host.kill()
 	f.must("delete", "hello", "--no-wait") // it waits for the end of the host's lease
-	eventually(t, 2*time.Minute, "the service is forgotten", func() bool {
+	eventually(t, "the service is forgotten", func() bool {
 		r := f.run("status", "hello")
 		return r.code != 0 && strings.Contains(r.all(), "no service")
 	})
+
 	f.control.kill()
 	f.control = f.startControl()
-	eventually(t, 20*time.Second, "the other host is back", func() bool { return strings.Contains(f.run("hosts").stdout, "h2") })
+	eventually(t, "the other host is back", func() bool { return strings.Contains(f.run("hosts").stdout, "h2") })
 	f.must("deploy", "hello", "--instances", "2", "--", testapp2)
 	s := f.status("hello")
 	if s.serving() != "hello-00001" || !alive(away) {
@@ -52,10 +54,11 @@ func TestAServiceMadeAgainIsNeverAnsweredByItsEarlierLifesProcesses(t *testing.T
 		ask()
 	}
 	f.startHost() // it adopts the process, and shows it under its name
-	eventually(t, 3*time.Minute, fmt.Sprintf("process %d of the earlier life has ended", away), func() bool {
+	eventually(t, fmt.Sprintf("process %d of the earlier life has ended", away), func() bool {
 		ask()
 		return !alive(away)
 	})
+
 	for range 100 {
 		ask()
 	}

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -5,7 +7,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
@@ -31,19 +32,20 @@ func TestAStartADeployAndAnewStartOfControlWarnOfNothing(t *testing.T) {
 	f.must("identity", "caller", "batch", "--out", identity)
 	f.must("deploy", "hello", "--instances", "2", "--", testapp)
 	c := f.startCaller("hello", state, identity)
-	c.waitFor("first 200 OK", 20*time.Second)
+	c.waitFor("first 200 OK")
 	f.must("deploy", "hello", "--env", "A=b")
 	f.must("scale", "hello", "1")
 
 	first := f.control
 	first.signal(syscall.SIGTERM)
-	if err := first.wait(20 * time.Second); err != nil {
+	if err := first.wait(); err != nil {
 		t.Errorf("control ended by %v", err)
 	}
 	f.control = f.startControl()
-	eventually(t, 30*time.Second, "all are back", func() bool {
+	eventually(t, "all are back", func() bool {
 		return strings.Contains(f.run("hosts").stdout, " yes ") && strings.Contains(f.run("gateways").stdout, " yes ") && strings.Contains(f.run("subscribers", "hello").stdout, "caller/batch")
 	})
+
 	f.must("deploy", "hello", "--env", "A=c")
 	c.end()
 	all := []*process{first, f.control, relay, f.gw, f.host}
@@ -53,7 +55,7 @@ func TestAStartADeployAndAnewStartOfControlWarnOfNothing(t *testing.T) {
 	w.must("deploy", "hello", "--", testapp)
 	w.must("delete", "hello")
 	up.signal(syscall.SIGTERM)
-	if err := up.wait(30 * time.Second); err != nil {
+	if err := up.wait(); err != nil {
 		t.Errorf("up ended by %v", err)
 	}
 	for _, p := range append(all, up) {

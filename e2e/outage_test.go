@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -9,65 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 )
-
-func alive(pid int) bool {
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return false
-	}
-	_, rest, _ := strings.Cut(string(stat), ") ")
-	return !strings.HasPrefix(rest, "Z") && !strings.HasPrefix(rest, "X")
-}
-
-// fleet is an installation whose roles are processes of their own.
-type fleet struct {
-	*world
-	control, gw, host *process
-}
-
-func (w *world) startControl() *process {
-	p := w.start("control", "--data", w.data, "--api", w.api, "--ops", w.ops)
-	p.waitFor("control is up", 20*time.Second)
-	return p
-}
-
-func (w *world) token(role string) string {
-	w.t.Helper()
-	return strings.TrimSpace(w.must("token", "create", "--role", role).stdout)
-}
-
-func (w *world) startGateway(extra ...string) *process {
-	p := w.start(append([]string{"gateway", "--name", "gw", "--data", w.data, "--control", w.api, "--listen", w.gateway, "--poll", w.poll, "--ops", "127.0.0.1:0"}, extra...)...)
-	p.waitFor("gateway is up", 20*time.Second)
-	return p
-}
-
-func (w *world) startHost(extra ...string) *process {
-	p := w.start(append([]string{"host", "--name", "h1", "--zone", "a", "--data", w.data, "--control", w.api, "--ops", "127.0.0.1:0"}, extra...)...)
-	p.waitFor("host is up", 20*time.Second)
-	return p
-}
-
-func newFleet(t *testing.T) *fleet {
-	w := newWorld(t)
-	f := &fleet{world: w}
-	f.control = w.startControl()
-	f.gw = w.startGateway("--token", w.token("gateway"))
-	f.host = w.startHost("--token", w.token("host"))
-	return f
-}
-
-func (w *world) pidOf(service string) int {
-	w.t.Helper()
-	_, body, _ := w.get(service, "/pid")
-	pid, err := strconv.Atoi(body)
-	if err != nil {
-		w.t.Fatalf("the instance should say its pid: %q", body)
-	}
-	return pid
-}
 
 func TestControlKilledWhileIdleRequestsGoOnAndItTakesUpAgain(t *testing.T) {
 	t.Parallel()
@@ -95,11 +39,11 @@ func TestControlKilledInMidDeployIsFinishedByTheSameRevision(t *testing.T) {
 	f.must("deploy", "hello", "--", testapp)
 	l := f.startLoad("hello", "/", 4)
 	d := f.start("deploy", "hello", "--env", "A=b")
-	d.waitFor("instances", 10*time.Second)
+	d.waitFor("instances")
 	f.control.kill()
 	l.more(100)
 	f.control = f.startControl()
-	if err := d.wait(60 * time.Second); err != nil {
+	if err := d.wait(); err != nil {
 		t.Errorf("the command should have reconnected and seen the deploy done: %v\n%s", err, d.out)
 	}
 	l.more(50)
@@ -118,7 +62,7 @@ func TestTheGatewayStartedWithoutControlRoutesFromItsDisk(t *testing.T) {
 	f.control.kill()
 	f.gw.kill()
 	f.gw = f.startGateway()
-	eventually(t, 10*time.Second, "the gateway routes from its disk", func() bool {
+	eventually(t, "the gateway routes from its disk", func() bool {
 		code, body, _, err := f.tryGet("hello", "/")
 		return err == nil && code == 200 && strings.HasPrefix(body, "hello-00001")
 	})
@@ -139,10 +83,11 @@ func TestTheHostKilledAndStartedTheSamePidsServe(t *testing.T) {
 	if now := f.pidOf("hello"); now != pid {
 		t.Errorf("pid %d serves, expected %d as before", now, pid)
 	}
-	eventually(t, 10*time.Second, "the host reports the adopted process", func() bool {
+	eventually(t, "the host reports the adopted process", func() bool {
 		s := f.status("hello")
 		return len(s.Instances) == 1 && s.Instances[0].Pid == pid && s.Instances[0].State == "live"
 	})
+
 	f.must("delete", "hello")
 	if alive(pid) {
 		t.Errorf("the adopted process %d outlived its service", pid)
@@ -160,10 +105,11 @@ func TestAllOfUpKilledTheNextUpAdoptsWhatRuns(t *testing.T) {
 		t.Fatalf("the instance should live on after SIGKILL of everything else")
 	}
 	w.up()
-	eventually(t, 10*time.Second, "the same process serves", func() bool {
+	eventually(t, "the same process serves", func() bool {
 		code, body, _, err := w.tryGet("hello", "/pid")
 		return err == nil && code == 200 && body == strconv.Itoa(pid)
 	})
+
 	w.must("deploy", "hello", "--env", "A=b")
 	if got := w.status("hello").serving(); got != "hello-00002" {
 		t.Errorf("%q serves, expected hello-00002", got)
@@ -177,14 +123,14 @@ func TestCtrlCDrainsAndStopsAndUpStartsAgainWhatIsDesired(t *testing.T) {
 	w.must("deploy", "hello", "--", testapp)
 	pid := w.pidOf("hello")
 	p.signal(syscall.SIGINT)
-	if err := p.wait(30 * time.Second); err != nil {
+	if err := p.wait(); err != nil {
 		t.Errorf("up ended with %v\n%s", err, p.out.tail(40))
 	}
 	if alive(pid) {
 		t.Errorf("process %d still runs", pid)
 	}
 	w.up()
-	eventually(t, 20*time.Second, "the service runs again", func() bool {
+	eventually(t, "the service runs again", func() bool {
 		code, body, _, err := w.tryGet("hello", "/")
 		return err == nil && code == 200 && strings.HasPrefix(body, "hello-00001")
 	})
@@ -197,14 +143,14 @@ func TestKeepInstancesLeavesThemToBeAdopted(t *testing.T) {
 	w.must("deploy", "hello", "--", testapp)
 	pid := w.pidOf("hello")
 	p.signal(syscall.SIGTERM)
-	if err := p.wait(30 * time.Second); err != nil {
+	if err := p.wait(); err != nil {
 		t.Errorf("up ended with %v", err)
 	}
 	if !alive(pid) {
 		t.Fatal("the instance should have been left running")
 	}
 	w.up()
-	eventually(t, 10*time.Second, "the same process serves", func() bool {
+	eventually(t, "the same process serves", func() bool {
 		code, body, _, err := w.tryGet("hello", "/pid")
 		return err == nil && code == 200 && body == strconv.Itoa(pid)
 	})
@@ -226,7 +172,7 @@ func TestAStoreDeletedUnderARunningGatewayIsFollowedAndSaidSo(t *testing.T) {
 		}
 	}
 	f.control = f.startControl()
-	f.gw.waitFor("incarnation", 15*time.Second)
+	f.gw.waitFor("incarnation")
 	l.more(100)
 	l.end()
 	f.must("deploy", "other", "--", testapp)
@@ -260,12 +206,13 @@ func TestTheWholeDataFolderDeletedTheGatewayServesOnAlarmsAndJoinsAgainByToken(t
 		t.Fatal(err)
 	}
 	w.startControl()
-	gw.waitFor("join again", 20*time.Second)
+	gw.waitFor("join again")
 	l.more(100)
 	writeToken()
-	eventually(t, 20*time.Second, "the gateway follows the new control plane", func() bool {
+	eventually(t, "the gateway follows the new control plane", func() bool {
 		return strings.Contains(w.must("gateways", "-o", "json").stdout, `"gw"`)
 	})
+
 	l.more(100)
 	l.end()
 }
@@ -288,12 +235,12 @@ func TestADataFolderRemovedUnderUpIsSaidAndNothingIsAcknowledgedAnyMore(t *testi
 	}
 	l := w.startLoad("hello", "/", 2)
 	l.more(50)
-	eventually(t, 10*time.Second, "the folder is removed, whatever is written there meanwhile", func() bool { return os.RemoveAll(w.data) == nil })
+	eventually(t, "the folder is removed, whatever is written there meanwhile", func() bool { return os.RemoveAll(w.data) == nil })
 	r := w.run("scale", "hello", "2", "--data", apart, "--api", w.api)
 	if r.code == 0 || !strings.Contains(r.all(), "removed") {
 		t.Errorf("exit %d, expected a refusal that says that the folder was removed:\n%s", r.code, r.all())
 	}
-	eventually(t, 10*time.Second, "/readyz says so", func() bool {
+	eventually(t, "/readyz says so", func() bool {
 		resp, err := http.Get("http://" + w.ops + "/readyz")
 		if err != nil {
 			return false
@@ -302,6 +249,7 @@ func TestADataFolderRemovedUnderUpIsSaidAndNothingIsAcknowledgedAnyMore(t *testi
 		body, err := io.ReadAll(resp.Body)
 		return err == nil && resp.StatusCode == http.StatusServiceUnavailable && strings.Contains(string(body), "store: not ready")
 	})
+
 	l.more(200)
 	l.end()
 }

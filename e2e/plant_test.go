@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -59,11 +61,9 @@ func (p *plant) in(t *testing.T) *plant {
 }
 
 // fact is that something was away for a time; to is zero while it still is.
-// Dead is when its process was seen to be gone: on a busy machine a killed one
-// still has to get the processor for that, and holds what it holds until then.
 type fact struct {
-	what           string
-	from, dead, to time.Time
+	what     string
+	from, to time.Time
 }
 
 // plantOptions of newPlant; the zero value is a control, two gateways and two
@@ -107,7 +107,7 @@ func newPlant(t *testing.T, o plantOptions) *plant {
 		tokens["host"] = p.token("host")
 	}
 	for _, m := range p.hosts { // what is deployed first is spread over both
-		m.waitFor(`msg="attached to control"`, 30*time.Second)
+		m.waitFor(`msg="attached to control"`)
 	}
 	p.gateway = p.entrances[0].address // what asks the world asks the first
 	return p
@@ -167,7 +167,7 @@ func (m *member) again() {
 	m.plant.t.Helper()
 	m.process = m.plant.startCommand(m.command())
 	m.process.name = m.name
-	m.waitFor(m.up, 30*time.Second)
+	m.waitFor(m.up)
 	m.plant.back(m.name, 0)
 }
 
@@ -175,7 +175,6 @@ func (m *member) again() {
 func (m *member) kill() {
 	m.plant.away(m.name)
 	m.process.kill()
-	m.plant.died(m.name)
 }
 
 // stop sends SIGSTOP; callers leave a stopped gateway alone.
@@ -199,17 +198,6 @@ func (h *history) away(what string) {
 	h.facts = append(h.facts, &fact{what: what, from: time.Now()})
 }
 
-// died notes that the process of what is away is gone.
-func (h *history) died(what string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, f := range h.facts {
-		if f.what == what && f.dead.IsZero() {
-			f.dead = time.Now()
-		}
-	}
-}
-
 // back notes that it can answer again, or that in so long a time nobody takes
 // it for one that can.
 func (h *history) back(what string, in time.Duration) {
@@ -222,20 +210,13 @@ func (h *history) back(what string, in time.Duration) {
 	}
 }
 
-// wasAway says that what is named was away at some time between from and to,
-// and since when its process was gone, which is to where that was later.
-func (h *history) wasAway(what string, from, to time.Time) (dead time.Time, away bool) {
+// wasAway reports whether the named process was down at any time between from and to.
+func (h *history) wasAway(what string, from, to time.Time) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, f := range h.facts {
-		if f.what == what && !f.from.After(to) && (f.to.IsZero() || f.to.After(from)) {
-			if f.dead.IsZero() || f.dead.After(to) {
-				return to, true
-			}
-			return f.dead, true
-		}
-	}
-	return time.Time{}, false
+	return slices.ContainsFunc(h.facts, func(f *fact) bool {
+		return f.what == what && !f.from.After(to) && (f.to.IsZero() || f.to.After(from))
+	})
 }
 
 // noticed is how long a gateway that is busy may take a dead instance's
@@ -255,8 +236,7 @@ func (p *plant) killInstances(service, host string) {
 		if err := syscall.Kill(i.Pid, syscall.SIGKILL); err != nil {
 			p.t.Fatalf("cannot kill instance %s: %v", i.ID, err)
 		}
-		eventually(p.t, 5*time.Second, "the instance is dead", func() bool { return !alive(i.Pid) })
-		p.died(what)
+		eventually(p.t, "the instance is dead", func() bool { return !alive(i.Pid) })
 		p.back(what, noticed)
 	}
 }
@@ -280,23 +260,25 @@ func (p *plant) deployArgs(service string, flags ...string) []string {
 // ledger is the folder in which instances note what they executed.
 func (p *plant) ledger(service string) string { return filepath.Join(p.ledgers, service) }
 
-// agree waits until catalog, routes and both gateways name the revision, every
-// gateway has acknowledged, and the revision is who answers at each. Within
-// nothing it has to be so now.
-func (p *plant) agree(service, revision string, within time.Duration) {
+// agree waits until the catalog, the routes and every gateway use only the given revision.
+func (p *plant) agree(service, revision string) {
 	p.t.Helper()
-	var why string
-	deadline := time.Now().Add(within)
-	for {
-		if why = p.disagreement(service, revision); why == "" {
+	for end := time.Now().Add(hangTimeout); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		if p.disagreement(service, revision) == "" {
 			p.couldBe(service)
 			return
 		}
-		if time.Now().After(deadline) {
-			p.t.Fatalf("%s is not served by %s alone within %s: %s\n%s", service, revision, within, why, p.run("explain", service).all())
-		}
-		time.Sleep(100 * time.Millisecond)
 	}
+	p.agreeNow(service, revision)
+}
+
+// agreeNow is like agree but does not wait.
+func (p *plant) agreeNow(service, revision string) {
+	p.t.Helper()
+	if why := p.disagreement(service, revision); why != "" {
+		p.t.Fatalf("%s is not served by %s alone: %s\n%s", service, revision, why, p.run("explain", service).all())
+	}
+	p.couldBe(service)
 }
 
 // disagreement says where something else than the revision is named; empty is nowhere.
@@ -369,4 +351,52 @@ func (p *plant) neverRepaired(service string) {
 			p.t.Errorf("%s was repaired by a later pass: %s", service, e.Text)
 		}
 	}
+}
+
+// ownDisk mounts a small disk as the data folder, in a namespace of its own. What
+// it returns runs a command there.
+func (w *world) ownDisk(size string) (enter []string) {
+	w.t.Helper()
+	if os.Getuid() != 0 {
+		w.t.Fatal("this test mounts a small disk in a namespace of its own: run it as root")
+	}
+	p := w.startCommand(exec.Command("unshare", "-m", "sh", "-ec", "mount -t tmpfs -o size="+size+",mode=755 none "+w.data+" && echo mounted && exec sleep infinity"))
+	p.waitFor("mounted")
+	return []string{"nsenter", "-t", strconv.Itoa(p.cmd.Process.Pid), "-m"}
+}
+
+// one, two and three are the names of a service's revisions.
+func one(service string) string { return service + "-00001" }
+
+func two(service string) string { return service + "-00002" }
+
+func three(service string) string { return service + "-00003" }
+
+// collected waits until the revision runs no more.
+func (p *plant) collected(service, revision string) {
+	p.t.Helper()
+	eventually(p.t, revision+" is collected", func() bool {
+		for _, i := range p.status(service).Instances {
+			if i.Revision == revision && i.State == "live" {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// answeredBy is who answers through a gateway.
+func (p *plant) answeredBy(gateway, service string) string {
+	for _, d := range p.ways() {
+		if d.gateway == gateway {
+			var k connection
+			defer k.close()
+			a := k.send(d.address, service, request{path: "/"})
+			if a.err != nil || a.code != 200 {
+				return fmt.Sprintf("%d %s %v", a.code, a.body, a.err)
+			}
+			return a.revision()
+		}
+	}
+	return "no such gateway"
 }

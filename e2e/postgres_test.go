@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -28,10 +30,6 @@ type region struct {
 	a, b   plane // a leads at first
 }
 
-// succession is how long it may take until the other leads: a term of 5 s, a
-// look each second, and the noise of a busy machine.
-const succession = 12 * time.Second
-
 func newRegion(t *testing.T) *region {
 	t.Helper()
 	r := &region{server: postgrestest.Start(t), b: plane{api: porttest.Free(t), ops: porttest.Free(t)}}
@@ -43,7 +41,7 @@ func newRegion(t *testing.T) *region {
 		return exec.Command(fairlead, append([]string{"control", "--data", r.b.data, "--api", r.b.api, "--ops", r.b.ops}, args...)...)
 	})
 	r.b.again()
-	r.b.waitFor("stands by", 10*time.Second)
+	r.b.waitFor("stands by")
 	return r
 }
 
@@ -69,12 +67,13 @@ func readStatus(t *testing.T, text string) status {
 // led waits until the control leads, and hosts and gateways have found it.
 func (r *region) led(p plane) {
 	r.t.Helper()
-	p.waitFor("this control leads", succession)
+	p.waitFor("this control leads")
 	since := time.Now()
-	eventually(r.t, 5*time.Second, "hosts and gateways found the new leader", func() bool {
+	eventually(r.t, "hosts and gateways found the new leader", func() bool {
 		hosts, gateways := r.run(r.by(p, "hosts")...), r.run(r.by(p, "gateways")...)
 		return strings.Count(hosts.stdout, " yes ") == len(r.hosts) && strings.Count(gateways.stdout, " yes ") == len(r.gateways)
 	})
+
 	r.t.Logf("hosts and gateways found the new leader within %s", time.Since(since).Round(time.Millisecond))
 }
 
@@ -86,14 +85,14 @@ func TestTheLeaderKilledInMidDeployIsSucceededAndTheSameRevisionIsFinished(t *te
 	c.more(50)
 	c.expect(one("hello"), two("hello"))
 	d := r.start(r.by(r.b, "deploy", "hello", "--", testapp2)...) // an artifact that comes by the standby
-	d.waitFor("instances", 10*time.Second)
+	d.waitFor("instances")
 	r.a.kill()
 	died := time.Now()
 	r.led(r.b)
 	if took := time.Since(died); took < 4*time.Second {
 		t.Errorf("it led after %s, before the term had passed", took)
 	}
-	if err := d.wait(60 * time.Second); err != nil {
+	if err := d.wait(); err != nil {
 		t.Errorf("the deploy should have been finished by the other: %v\n%s", err, d.out)
 	}
 	c.expect(two("hello"))
@@ -107,7 +106,7 @@ func TestTheLeaderKilledInMidDeployIsSucceededAndTheSameRevisionIsFinished(t *te
 	}
 	// The dead one returns, and stands by.
 	r.a.again()
-	r.a.waitFor("stands by", 20*time.Second)
+	r.a.waitFor("stands by")
 	if s := r.statusBy(r.a, "hello"); s.serving() != "hello-00002" || len(s.Instances) == 0 || s.Routes.Acknowledged != 2 {
 		t.Errorf("the standby should tell what the leader knows: %+v", s)
 	}
@@ -119,10 +118,10 @@ func TestALeaderStoppedSucceededAndContinuedIsNotObeyedAndStandsBy(t *testing.T)
 	r.deploy("hello")
 	c := r.call("hello", 4, one("hello"), two("hello"))
 	d := r.start(r.by(r.b, "deploy", "hello", "--env", "A=b")...)
-	d.waitFor("instances", 10*time.Second)
+	d.waitFor("instances")
 	r.a.stop() // it holds open streams, and is about to command
 	r.led(r.b)
-	if err := d.wait(60 * time.Second); err != nil {
+	if err := d.wait(); err != nil {
 		t.Errorf("the deploy should have been finished by the other: %v\n%s", err, d.out)
 	}
 	c.expect(two("hello"), three("hello"))
@@ -130,8 +129,8 @@ func TestALeaderStoppedSucceededAndContinuedIsNotObeyedAndStandsBy(t *testing.T)
 	c.expect(three("hello"))
 	pid := r.pidOf("hello")
 	r.a.resume()
-	r.a.waitFor("this control leads no more", 10*time.Second)
-	eventually(t, 10*time.Second, "the one that slept stands by", func() bool {
+	r.a.waitFor("this control leads no more")
+	eventually(t, "the one that slept stands by", func() bool {
 		resp, err := http.Get("http://" + r.a.ops + "/readyz")
 		if err != nil {
 			return false
@@ -139,6 +138,7 @@ func TestALeaderStoppedSucceededAndContinuedIsNotObeyedAndStandsBy(t *testing.T)
 		defer resp.Body.Close()
 		return resp.StatusCode == http.StatusOK
 	})
+
 	c.more(200)
 	if now := r.pidOf("hello"); now != pid {
 		t.Errorf("pid %d serves, expected %d: somebody obeyed who slept", now, pid)
@@ -171,10 +171,11 @@ func TestPostgreSQLRestartedInMidSagaTheDeployIsFinished(t *testing.T) {
 			if err := r.server.Crash(); err != nil {
 				return err
 			}
-			eventually(t, succession, "nobody leads", func() bool {
+			eventually(t, "nobody leads", func() bool {
 				said := r.a.out.String() + r.b.out.String()
 				return strings.Count(said, "this control leads no more") == strings.Count(said, "this control leads\n")
 			})
+
 			c.more(200)
 			return r.server.StartAgain()
 		},
@@ -182,14 +183,14 @@ func TestPostgreSQLRestartedInMidSagaTheDeployIsFinished(t *testing.T) {
 		was, is := fmt.Sprintf("hello-%05d", i+1), fmt.Sprintf("hello-%05d", i+2)
 		c.expect(was, is)
 		d := r.start(r.by(r.a, "deploy", "hello", "--env", "ROUND="+string(rune('a'+i)))...)
-		d.waitFor("instances", 10*time.Second)
+		d.waitFor("instances")
 		if err := interrupt(); err != nil {
 			t.Fatal(err)
 		}
-		if err := d.wait(90 * time.Second); err != nil {
+		if err := d.wait(); err != nil {
 			t.Errorf("round %d: the deploy should have been finished: %v\n%s", i, err, d.out)
 		}
-		r.agree("hello", is, 30*time.Second)
+		r.agree("hello", is)
 		c.expect(is)
 		c.more(50)
 		if n := len(r.status("hello").Revisions); n != i+2 {

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -6,7 +8,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 )
 
 // addProber runs a prober as a process of its own.
@@ -65,18 +66,20 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 		}
 		return n
 	}
-	eventually(t, 30*time.Second, "probers look at all instances", func() bool {
+	eventually(t, "probers look at all instances", func() bool {
 		by := p.probers()
 		return by["p-a1"].Targets == 4 && by["p-a2"].Targets == 4 && by["p-b1"].Targets == 4 && eligible("plain") == 4 && eligible("asked") == 4
 	})
+
 	for service, how := range map[string]string{"plain": "by tcp", "asked": "by http /"} {
 		p.probedOnly(service)
 		for _, i := range p.status(service).Instances {
 			by := map[string]string{"a": "probed by p-a1, p-a2; each", "b": "probed by p-b1 (alone); each"}[i.Zone]
-			eventually(t, 20*time.Second, "it is said who looks at "+i.ID, func() bool {
+			eventually(t, "it is said who looks at "+i.ID, func() bool {
 				out := p.must("explain", service+"/"+i.ID).stdout
 				return strings.Contains(out, by) && strings.Contains(out, how) && strings.Contains(out, "self: its profile has none")
 			})
+
 		}
 	}
 
@@ -84,10 +87,11 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 	before := p.probers()
 	p.control.kill()
 	p.control.again()
-	eventually(t, 30*time.Second, "the probers are back", func() bool {
+	eventually(t, "the probers are back", func() bool {
 		by := p.probers()
 		return by["p-a1"].Connected && by["p-a2"].Connected && by["p-b1"].Connected
 	})
+
 	for name, b := range p.probers() {
 		if b.Assignment != before[name].Assignment || b.Targets != before[name].Targets {
 			t.Errorf("%s had %+v, and has %+v", name, before[name], b)
@@ -99,29 +103,32 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 	}
 
 	probers[1].signal(syscall.SIGSTOP)
-	eventually(t, 30*time.Second, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Gone })
+	eventually(t, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Gone })
 	if out := p.must("info").stdout; !strings.Contains(out, "prober p-a2 of zone a has been silent") {
 		t.Errorf("no alarm names it:\n%s", out)
 	}
 	probers[0].kill()
-	eventually(t, 30*time.Second, "the next zone's prober looks at all", func() bool {
+	eventually(t, "the next zone's prober looks at all", func() bool {
 		b := p.probers()["p-b1"]
 		return b.Targets == 8 && b.Borrowed == 4
 	})
+
 	probers[2].kill()
-	eventually(t, time.Minute, "all healthy ones are unknown, and the alarm names the probers", func() bool {
+	eventually(t, "all healthy ones are unknown, and the alarm names the probers", func() bool {
 		return strings.Contains(p.must("info").stdout, "none of the probers [p-a1 p-a2 p-b1] is heard; 6 of 8 instances are unknown")
 	})
+
 	if out := p.must("history", "plain").stdout; strings.Contains(out, "  ineligible  ") {
 		t.Errorf("the probers were ill, and it left:\n%s", out)
 	}
 
 	probers[1].signal(syscall.SIGCONT)
 	probers[0].again()
-	eventually(t, time.Minute, "the probers that are back look at all", func() bool {
+	eventually(t, "the probers that are back look at all", func() bool {
 		by := p.probers()
 		return by["p-a1"].Targets == 8 && by["p-a2"].Targets == 8 && eligible("plain") == 4 && eligible("asked") == 2
 	})
+
 	if out := p.must("probers").stdout; !strings.Contains(out, "p-b1 is silent") {
 		t.Errorf("the listing does not say who is silent:\n%s", out)
 	}
@@ -143,10 +150,11 @@ func (p *plant) hurt(service string, how syscall.Signal, rule, saw string) {
 		}
 	}
 	for _, id := range hurt {
-		eventually(p.t, time.Minute, service+"/"+id+" is out by "+rule, func() bool {
+		eventually(p.t, service+"/"+id+" is out by "+rule, func() bool {
 			s := p.instances(service)[id]
 			return s.Verdict == "ineligible" && s.Rule == rule
 		})
+
 		if out := p.must("explain", service+"/"+id).stdout; !strings.Contains(out, ": "+saw) {
 			p.t.Errorf("it is not said what was seen:\n%s", out)
 		}

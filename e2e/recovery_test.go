@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -19,14 +21,6 @@ import (
 
 // grace is longer than the collector's.
 const grace = 12 * time.Second
-
-// again is long enough for a failed attempt to be tried again, and to end.
-const again = 75 * time.Second
-
-// one, two and three are the names of a service's revisions.
-func one(service string) string   { return service + "-00001" }
-func two(service string) string   { return service + "-00002" }
-func three(service string) string { return service + "-00003" }
 
 func TestAfterEveryFailureGatewaysRoutesCatalogAndTheAnswerAgree(t *testing.T) {
 	t.Parallel()
@@ -65,8 +59,8 @@ func failsOnce(record string, flags ...string) func(t *testing.T, p *plant, f *f
 		fault := f.at(t, crashpoints.NotLanded, "event "+name+".", record)
 		c.expect(one(name), two(name))
 		p.fails("it failed, as the case asks for", p.deployArgs(name, append(flags, "--env", "A=b")...)...)
-		fault.hit(1, time.Second)
-		p.agree(name, one(name), 0)
+		fault.hit(1)
+		p.agreeNow(name, one(name))
 		c.expect(one(name))
 		for _, r := range p.status(name).Revisions {
 			if r.Name == two(name) && r.State == "serving" {
@@ -75,7 +69,7 @@ func failsOnce(record string, flags ...string) func(t *testing.T, p *plant, f *f
 		}
 		p.stays(name, one(name), grace)
 		c.expect(one(name), two(name))
-		p.agree(name, two(name), again)
+		p.agree(name, two(name))
 		c.expect(two(name))
 		c.more(50)
 		p.finished(name, 2, 2)
@@ -97,7 +91,7 @@ func deployTwice(p *plant, name string) *caller {
 	c.more(20)
 	c.expect(one(name), two(name))
 	p.deploy(name, "--env", "A=b")
-	p.agree(name, two(name), 10*time.Second)
+	p.agree(name, two(name))
 	c.expect(two(name))
 	return c
 }
@@ -109,10 +103,10 @@ func rollbackInTheBackOff(t *testing.T, p *plant, f *faults, name string) {
 	f.at(t, crashpoints.NotLanded, "event "+name+".", "deploy finalize:")
 	c.expect(two(name), three(name))
 	p.fails("it failed, as the case asks for", p.deployArgs(name, "--env", "A=c")...)
-	p.agree(name, two(name), 0)
+	p.agreeNow(name, two(name))
 	c.expect(one(name), two(name))
 	p.must("rollback", name)
-	p.agree(name, one(name), 10*time.Second)
+	p.agree(name, one(name))
 	c.expect(one(name))
 	p.stays(name, one(name), 40*time.Second)
 	if n := len(p.status(name).Revisions); n != 3 {
@@ -128,13 +122,13 @@ func rollbackWhoseRecordFails(t *testing.T, p *plant, f *faults, name string) {
 	fault := f.at(t, crashpoints.NotLanded, "event "+name+".", "traffic record:")
 	c.expect(one(name), two(name))
 	p.fails("it failed, as the case asks for", "rollback", name)
-	fault.hit(1, time.Second)
-	p.agree(name, two(name), 0)
+	fault.hit(1)
+	p.agreeNow(name, two(name))
 	c.expect(two(name))
 	p.stays(name, two(name), grace)
 	c.more(50)
 	c.expect(one(name), two(name))
-	p.agree(name, one(name), again)
+	p.agree(name, one(name))
 	c.end()
 }
 
@@ -154,8 +148,8 @@ func publishThatErrsAndLanded(t *testing.T, p *plant, f *faults, name string) {
 		fault := f.at(t, crashpoints.Landed, "event "+name+".", "published:")
 		c.expect(one(name), two(name))
 		p.must(x.args...)
-		fault.hit(1, time.Second)
-		p.agree(name, x.to, 10*time.Second)
+		fault.hit(1)
+		p.agree(name, x.to)
 		c.expect(x.to)
 		p.stays(name, x.to, grace)
 	}
@@ -174,7 +168,7 @@ func deleteAndCreateAgain(t *testing.T, p *plant, _ *faults, name string) {
 				t.Errorf("step %s was not run:\n%s", step, out)
 			}
 		}
-		p.agree(name, one(name), 10*time.Second)
+		p.agree(name, one(name))
 		c := p.call(name, 2, one(name))
 		c.more(50)
 		c.end()
@@ -207,23 +201,24 @@ func padHistory(p *plant, name string, n int) {
 func writeDuringATeardown(t *testing.T, p *plant, f *faults, name string) {
 	slow := f.set(t, crashpoints.Rule{Fault: crashpoints.Late, Delay: time.Second, Always: true, Call: []string{"-event " + name + "."}})
 	deletion := p.start("delete", name)
-	slow.hit(2, 30*time.Second) // the count of the history falls
+	slow.hit(2) // the count of the history falls
 	created := p.start(p.deployArgs(name)...)
-	eventually(t, 20*time.Second, "the write is acknowledged", func() bool {
+	eventually(t, "the write is acknowledged", func() bool {
 		r := p.run("status", name, "-o", "json")
 		return r.code == 0 && !strings.Contains(r.stdout, `"deleting": true`)
 	})
+
 	if slow.hits() >= 6 {
 		t.Fatalf("the teardown was over before the write: %d parts", slow.hits())
 	}
 	slow.lift()
-	if err := created.wait(again); err != nil {
+	if err := created.wait(); err != nil {
 		t.Errorf("the deploy: %v\n%s", err, created.out)
 	}
-	if err := deletion.wait(5 * time.Second); err == nil || !strings.Contains(deletion.out.String(), "superseded by generation 3") {
+	if err := deletion.wait(); err == nil || !strings.Contains(deletion.out.String(), "superseded by generation 3") {
 		t.Errorf("the deletion should have ended as superseded: %v\n%s", err, deletion.out)
 	}
-	p.agree(name, one(name), again)
+	p.agree(name, one(name))
 	c := p.call(name, 2, one(name))
 	c.more(50)
 	p.stays(name, one(name), grace)
@@ -249,7 +244,7 @@ func pendingOutlivesItsBackOff(t *testing.T, p *plant, _ *faults, name string) {
 		t.Fatal(err)
 	}
 	c.expect(one(name), two(name))
-	p.agree(name, two(name), again)
+	p.agree(name, two(name))
 	c.expect(two(name))
 	c.more(20)
 	p.finished(name, 2, 2)

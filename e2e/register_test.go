@@ -1,10 +1,11 @@
+//go:build integration
+
 package e2e
 
 import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
@@ -15,10 +16,11 @@ func TestAnInstanceThatNothingWatchesIsRegisteredAfterItsAddressAnsweredAndLeave
 	w.up()
 	address := porttest.Free(t) // the command answers the challenge there itself
 	p := w.start("register", "legacy", "--address", address, "--zone", "z1")
-	eventually(t, time.Minute, "it is listed", func() bool {
+	eventually(t, "it is listed", func() bool {
 		r := w.run("instances", "legacy")
 		return r.code == 0 && strings.Contains(r.stdout, "z1")
 	})
+
 	if r := w.run("diff-runtime"); !strings.Contains(r.stdout, "host") {
 		t.Errorf("the sources are not shown:\n%s", r.stdout)
 	}
@@ -29,7 +31,7 @@ func TestAnInstanceThatNothingWatchesIsRegisteredAfterItsAddressAnsweredAndLeave
 	if err := p.cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, time.Minute, "it is gone", func() bool { return w.run("instances", "legacy").code == 2 })
+	eventually(t, "it is gone", func() bool { return w.run("instances", "legacy").code == 2 })
 	w.must("external", "set", "pay", "--endpoint", "pay.example:443,abroad")
-	eventually(t, time.Minute, "the third party is listed", func() bool { return strings.Contains(w.run("instances", "pay").stdout, "abroad") })
+	eventually(t, "the third party is listed", func() bool { return strings.Contains(w.run("instances", "pay").stdout, "abroad") })
 }

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -16,7 +18,7 @@ import (
 func (f *fleet) startRelay(name, address string, args ...string) *process {
 	f.t.Helper()
 	p := f.start(append([]string{"relay", "--name", name, "--data", filepath.Join(f.data, "relays"), "--control", f.api, "--listen", address, "--ops", "127.0.0.1:0"}, args...)...)
-	p.waitFor("relay is up", 20*time.Second)
+	p.waitFor("relay is up")
 	return p
 }
 
@@ -24,7 +26,7 @@ func (f *fleet) startRelay(name, address string, args ...string) *process {
 // control is away.
 func (f *fleet) tellsAges(began, killed time.Time) {
 	f.t.Helper()
-	ops := regexp.MustCompile(`ops (http://[0-9.:]+)/`).FindStringSubmatch(f.gw.waitFor("gateway is up", time.Second))[1]
+	ops := regexp.MustCompile(`ops (http://[0-9.:]+)/`).FindStringSubmatch(f.gw.waitFor("gateway is up"))[1]
 	least := time.Since(killed).Seconds()
 	text, err := fetch(ops + "/metrics")
 	if err != nil {
@@ -55,10 +57,11 @@ func TestControlAndRelayKilledForGoodUnderLoadCostNotOneRequest(t *testing.T) {
 	f.must("identity", "caller", "batch", "--out", identity)
 	f.must("deploy", "hello", "--instances", "3", "--", testapp)
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
-	c.waitFor("first 200 OK", 20*time.Second)
-	eventually(t, 30*time.Second, "the caller is at the relay", func() bool {
+	c.waitFor("first 200 OK")
+	eventually(t, "the caller is at the relay", func() bool {
 		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("subscribers", "hello").stdout)
 	})
+
 	l := f.startLoad("hello", "/", 4)
 	l.more(100)
 	c.more(100)
@@ -80,7 +83,7 @@ func TestControlAndRelayKilledForGoodUnderLoadCostNotOneRequest(t *testing.T) {
 	l.end()
 	away := time.Since(killed)
 	c.end()
-	line := c.waitFor("heard ", time.Second)
+	line := c.waitFor("heard ")
 	if age, err := time.ParseDuration(regexp.MustCompile(`heard (\S+) ago`).FindStringSubmatch(line)[1]); err != nil || age < away {
 		t.Errorf("control is away for %s, and the caller says %q", away, line)
 	}
@@ -97,21 +100,21 @@ func TestARelayThatIsToldToEndSendsItsCallersToAnother(t *testing.T) {
 	f.must("identity", "caller", "batch", "--out", identity)
 	f.must("deploy", "hello", "--", testapp)
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
-	c.waitFor("first 200 OK", 20*time.Second)
+	c.waitFor("first 200 OK")
 	via := func() string {
 		m := regexp.MustCompile(`caller/batch\S* via (\S+)`).FindStringSubmatch(f.run("subscribers", "hello").stdout)
 		return strings.Join(m, " ")
 	}
-	eventually(t, 30*time.Second, "the caller is at a relay", func() bool { return via() != "" })
+	eventually(t, "the caller is at a relay", func() bool { return via() != "" })
 	first, other := "r-1", "r-2"
 	if strings.HasSuffix(via(), "r-2") {
 		first, other = other, first
 	}
 	relays[first].signal(syscall.SIGTERM)
-	if err := relays[first].wait(20 * time.Second); err != nil {
+	if err := relays[first].wait(); err != nil {
 		t.Errorf("the relay ended by %v", err)
 	}
-	eventually(t, 30*time.Second, "the caller is at the other", func() bool { return strings.HasSuffix(via(), other) })
+	eventually(t, "the caller is at the other", func() bool { return strings.HasSuffix(via(), other) })
 	c.more(100)
 	c.end()
 }

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -15,7 +17,7 @@ func TestAStoreThatIsSlowByFiveSecondsOrReadOnlyStopsNothingThatServesAndLosesNo
 	slow := startRelay(t, filepath.Join(server.Folder, ".s.PGSQL.5432"))
 	p := newPlant(t, plantOptions{controlArgs: []string{"--store", strings.Replace(server.URL, server.Folder, filepath.Dir(slow.address), 1)}})
 	p.deploy("hello")
-	p.agree("hello", "hello-00001", 10*time.Second)
+	p.agree("hello", "hello-00001")
 	c := p.call("hello", 4, "hello-00001", "hello-00002")
 	c.more(100)
 
@@ -23,7 +25,7 @@ func TestAStoreThatIsSlowByFiveSecondsOrReadOnlyStopsNothingThatServesAndLosesNo
 	p.troubled(c, "A=b")
 	slow.delay(0)
 	p.deploy("hello", "--env", "A=b")
-	p.agree("hello", "hello-00002", 60*time.Second)
+	p.agree("hello", "hello-00002")
 	c.expect("hello-00002")
 	c.more(100)
 
@@ -42,7 +44,7 @@ func TestAStoreThatIsSlowByFiveSecondsOrReadOnlyStopsNothingThatServesAndLosesNo
 	set("off")
 	c.expect("hello-00002", "hello-00003")
 	p.deploy("hello", "--env", "A=c")
-	p.agree("hello", "hello-00003", 60*time.Second)
+	p.agree("hello", "hello-00003")
 	c.more(100)
 	c.end()
 	if n := len(p.status("hello").Revisions); n != 3 {
@@ -56,7 +58,7 @@ func (p *plant) troubled(c *caller, env string) string {
 	p.t.Helper()
 	d := p.start(p.deployArgs(c.service, "--env", env, "--wait", "15s")...)
 	c.more(300)
-	if err := d.wait(90 * time.Second); err == nil || !strings.Contains(d.out.String(), "fairlead: ") {
+	if err := d.wait(); err == nil || !strings.Contains(d.out.String(), "fairlead: ") {
 		p.t.Errorf("the deploy ended with %v, expected a failure that gives its reason:\n%s", err, d.out)
 	}
 	p.t.Logf("it says:\n%s", d.out)

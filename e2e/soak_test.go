@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -110,7 +112,7 @@ func (s *soak) next(kill bool, dwell time.Duration) {
 		s.t.Errorf("%s should have been deployed by one attempt: %v\n%s\n%s", s.name(), e.err, e.out, s.plant.world.run("explain", "hello").all())
 	}
 	if kill || e.err != nil {
-		s.agree("hello", s.name(), 2*time.Minute)
+		s.agree("hello", s.name())
 	}
 	s.calls.expect(s.name())
 	h.routes = routesTook(string(e.out))
@@ -174,7 +176,7 @@ func (s *soak) endRound() {
 func (s *soak) settle() {
 	s.t.Helper()
 	warm := fmt.Sprintf("hello-%05d", s.revisions-1)
-	eventually(s.t, time.Minute, "what the handovers left has ended", func() bool {
+	eventually(s.t, "what the handovers left has ended", func() bool {
 		return !slices.ContainsFunc(s.status("hello").Instances, func(i instance) bool { return i.Revision != s.name() && i.Revision != warm })
 	})
 }
@@ -196,7 +198,7 @@ func (s *soak) level() level {
 
 // opsOf is the address of its plain port, as it says it.
 func opsOf(m *member) string {
-	line := m.waitFor("ops http://", time.Second)
+	line := m.waitFor("ops http://")
 	_, rest, _ := strings.Cut(line, "ops http://")
 	address, _, _ := strings.Cut(rest, "/")
 	return cmp.Or(address, "no address in "+line)

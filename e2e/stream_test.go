@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -37,11 +39,10 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 	w.must("deploy", "hello", "--", testapp)
 
 	t.Run("events come one by one", func(t *testing.T) {
-		resp := w.request(http.MethodGet, "hello", "/ticks?n=3&every=5s", nil)
-		began := time.Now()
+		resp := w.request(http.MethodGet, "hello", "/ticks?n=3&every=1h", nil)
 		line, err := bufio.NewReader(resp.Body).ReadString('\n')
-		if err != nil || line != "data: 0\n" || time.Since(began) > 3*time.Second {
-			t.Errorf("the first event should come at once: %q %v after %s", line, err, time.Since(began))
+		if err != nil || line != "data: 0\n" {
+			t.Errorf("the first event should arrive before the second is written: %q %v", line, err)
 		}
 	})
 	t.Run("both directions at once", func(t *testing.T) {
@@ -68,7 +69,7 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 		}
 	})
 	t.Run("a WebSocket", func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		defer cancel()
 		c, _, err := websocket.Dial(ctx, "ws://"+w.gateway+"/ws", &websocket.DialOptions{Host: "hello.localhost"})
 		if err != nil {
@@ -100,7 +101,7 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 	})
 	t.Run("a caller that hangs up cancels its request at the instance", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+w.gateway+"/sleep?for=60s", nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+w.gateway+"/sleep?for=1h", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,12 +113,13 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 				resp.Body.Close()
 			}
 		}()
-		eventually(t, 5*time.Second, "the request is at the instance", func() bool {
+		eventually(t, "the request is at the instance", func() bool {
 			return strings.Contains(w.must("logs", "hello").stdout, "GET /sleep")
 		})
+
 		cancel()
 		<-ended
-		eventually(t, 5*time.Second, "the instance notices", func() bool {
+		eventually(t, "the instance notices", func() bool {
 			return strings.Contains(w.must("logs", "hello").stdout, "the caller hung up")
 		})
 	})
@@ -149,7 +151,7 @@ func (w *world) explain(t *testing.T, p *process) {
 		}
 	}
 	logs := func() string { return w.run("logs", "hello").all() }
-	eventually(t, 10*time.Second, "the instance says what it does", func() bool { return strings.Contains(logs(), "goroutine ") })
+	eventually(t, "the instance says what it does", func() bool { return strings.Contains(logs(), "goroutine ") })
 	t.Logf("logs: %s", logs())
 }
 

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -102,7 +104,7 @@ func TestEverySurfaceSaysTheSameOfOneView(t *testing.T) {
 	}
 	var held *view.Service
 	got := map[string]*pb.ResolveResponse{}
-	eventually(t, time.Minute, "one of six is out, and all have the view that says so", func() bool {
+	eventually(t, "one of six is out, and all have the view that says so", func() bool {
 		now, err := r.Resolve("hello")
 		if held = now.View; err != nil || held == nil {
 			return false
@@ -115,6 +117,7 @@ func TestEverySurfaceSaysTheSameOfOneView(t *testing.T) {
 		out, _ := held.Endpoint(ill.ID)
 		return len(held.Endpoints) == 6 && held.InRotation() == 5 && !out.In()
 	})
+
 	if len(held.Shares) != 2 || len(held.Tags) != 1 {
 		t.Errorf("the view tells the shares %v and the tags %v", held.Shares, held.Tags)
 	}

@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -68,7 +70,7 @@ func TestTheTourWorksAsPrinted(t *testing.T) {
 	}
 	w := newWorld(t)
 	up := w.start("up") // the tour's first line, on the default ports
-	up.waitFor("fairlead is up", 20e9)
+	up.waitFor("fairlead is up")
 	work := filepath.Join(w.data, "tour")
 	if err := os.MkdirAll(filepath.Join(work, "bin"), 0o755); err != nil {
 		t.Fatal(err)

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -5,7 +7,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 )
 
 func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(t *testing.T) {
@@ -14,7 +15,7 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 	w.up()
 	w.must("deploy", "hello", "--instances", "10", "--ready-path", "/", "--", testapp)
 	truth := func(id string) standing { return w.instances("hello")[id] }
-	eventually(t, time.Minute, "all ten are eligible", func() bool {
+	eventually(t, "all ten are eligible", func() bool {
 		n := 0
 		for _, s := range w.instances("hello") {
 			if s.Verdict == "eligible" {
@@ -23,11 +24,13 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		}
 		return n == 10
 	})
+
 	defer w.keepAsking("hello", slices.Repeat([]string{w.gateway}, 6)...)() // enough for callers to decide, also on a busy machine
 	all := w.status("hello").Instances
-	eventually(t, time.Minute, "what callers see of the one that is to lie is known", func() bool {
+	eventually(t, "what callers see of the one that is to lie is known", func() bool {
 		return strings.Contains(w.must("explain", "hello/"+all[3].ID).stdout, "0% of about")
 	})
+
 	for i, how := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP, syscall.SIGUSR2, syscall.SIGUSR1, syscall.SIGWINCH} {
 		if err := syscall.Kill(all[i].Pid, how); err != nil {
 			t.Fatal(err)
@@ -42,7 +45,7 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		}
 	})
 
-	eventually(t, time.Minute, "the killed one is gone, and another is in its place", func() bool {
+	eventually(t, "the killed one is gone, and another is in its place", func() bool {
 		now := w.instances("hello")
 		if s, listed := now[killed.ID]; listed && s.Verdict != "ineligible" {
 			return false
@@ -54,6 +57,7 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		}
 		return false
 	})
+
 	if out := w.must("history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "gone") {
 		t.Errorf("the history does not say that it ended:\n%s", out)
 	}
@@ -67,10 +71,11 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		lies.ID:    {"the lying one", []string{"failing-callers"}, []string{"reporters fare worse here"}},
 		slow.ID:    {"the slow one", []string{"failing-probes", "says-unready"}, []string{"timed out", "does not answer within"}},
 	} {
-		eventually(t, 2*time.Minute, is.what+" is out, by what is wrong with it", func() bool {
+		eventually(t, is.what+" is out, by what is wrong with it", func() bool {
 			s := truth(id)
 			return s.Verdict == "ineligible" && slices.Contains(is.rules, s.Rule)
 		})
+
 		out := w.must("explain", "hello/"+id).stdout
 		if !strings.Contains(out, "ineligible") || !strings.Contains(out, "changes   by: ") || !hasPart(out, is.says) {
 			t.Errorf("%s is explained as\n%s", is.what, out)
@@ -87,7 +92,7 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 	if err := syscall.Kill(stalled.Pid, syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 2*time.Minute, "the one that goes on is back", func() bool { return truth(stalled.ID).Verdict != "ineligible" })
+	eventually(t, "the one that goes on is back", func() bool { return truth(stalled.ID).Verdict != "ineligible" })
 }
 
 func hasPart(text string, parts []string) bool {

@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -50,16 +52,18 @@ func TestAnInstanceThatFailsAThirdOfItsRequestsIsToldFromItsSiblingsAndWhy(t *te
 		})
 	}
 	ill := w.status("hello").Instances[0]
-	eventually(t, time.Minute, "outcomes of all three are known", func() bool {
+	eventually(t, "outcomes of all three are known", func() bool {
 		return strings.Contains(w.must("explain", "hello/"+ill.ID).stdout, "0% of about")
 	})
+
 	if err := syscall.Kill(ill.Pid, syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 2*time.Minute, "the ill instance is out by its callers", func() bool {
+	eventually(t, "the ill instance is out by its callers", func() bool {
 		s := w.instances("hello")[ill.ID]
 		return s.Verdict == "ineligible" && s.Rule == "failing-callers"
 	})
+
 	for id, s := range w.instances("hello") {
 		if id != ill.ID && s.Verdict != "eligible" {
 			t.Errorf("a healthy sibling is %+v", s)

@@ -1,10 +1,9 @@
+//go:build slow
+
 package e2e
 
 import (
-	"context"
 	"encoding/json"
-	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,29 +12,6 @@ import (
 	"testing"
 	"time"
 )
-
-// ask sends one GET by an entrance, and says which instance answered; empty is
-// none, or a failure.
-func (w *world) ask(address, service string) (instance string, code int) {
-	ctx, cancel := context.WithTimeout(w.t.Context(), 3*time.Second)
-	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/", nil)
-	if err != nil {
-		w.t.Error(err)
-		return "", 0
-	}
-	req.Host = service + ".localhost"
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return "", 0
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	if f := strings.Fields(string(b)); err == nil && resp.StatusCode == http.StatusOK && len(f) > 1 {
-		return f[1], resp.StatusCode
-	}
-	return "", resp.StatusCode
-}
 
 // answers are who answers so many requests by an entrance: :: instance → answers;
 // the empty one is failures.
@@ -100,7 +76,7 @@ func (w *world) weight(service, id string) float64 { return w.inView(service, id
 // to the instance.
 func (w *world) spared(address, service, id string) {
 	w.t.Helper()
-	eventually(w.t, time.Minute, "requests by "+address+" go well, and none to "+id, func() bool {
+	eventually(w.t, "requests by "+address+" go well, and none to "+id, func() bool {
 		got := w.answers(address, service, 60)
 		return got[id] == 0 && got[""] == 0 && len(got) == 2
 	})
@@ -135,19 +111,22 @@ func TestGatewaysPickByTheViewsThatTheyHoldWhateverHappensToControl(t *testing.T
 	stop := p.keepAsking("hello", one, two)
 	defer stop()
 	ill := p.status("hello").Instances[0]
-	eventually(t, time.Minute, "outcomes of all three are known", func() bool {
+	eventually(t, "outcomes of all three are known", func() bool {
 		return strings.Contains(p.must("explain", "hello/"+ill.ID).stdout, "0% of about")
 	})
+
 	if err := syscall.Kill(ill.Pid, syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 2*time.Minute, "the one that fails a third of its requests is out", func() bool {
+	eventually(t, "the one that fails a third of its requests is out", func() bool {
 		return p.instances("hello")[ill.ID].Verdict == "ineligible"
 	})
-	eventually(t, 10*time.Second, "both gateways are known to pick by the published view", func() bool {
+
+	eventually(t, "both gateways are known to pick by the published view", func() bool {
 		return strings.Contains(p.must("status", "hello").stdout, "picked by: gateway/gw1, gateway/gw2\n") &&
 			strings.Contains(p.must("explain", "hello/"+ill.ID).stdout, "picked by: gateway/gw1, gateway/gw2\n") && p.viewsHeld() == 2
 	})
+
 	p.control.kill() // before its trial
 	p.spared(one, "hello", ill.ID)
 	p.spared(two, "hello", ill.ID)
@@ -157,22 +136,25 @@ func TestGatewaysPickByTheViewsThatTheyHoldWhateverHappensToControl(t *testing.T
 	p.gateways[0].again()
 	for _, address := range []string{one, two} {
 		var got map[string]int
-		eventually(t, 30*time.Second, "both hosts have given the gateway credits again", func() bool {
+		eventually(t, "both hosts have given the gateway credits again", func() bool {
 			got = p.answers(address, "hello", 30)
 			if got[ill.ID] != 0 {
 				t.Fatalf("without control, by %s, after a gateway was started again: %v; %s is out", address, got, ill.ID)
 			}
 			return got[""] == 0 && len(got) == 2
 		})
+
 	}
 	p.control.again()
-	eventually(t, time.Minute, "another leader has it out as well", func() bool {
+	eventually(t, "another leader has it out as well", func() bool {
 		out := p.run("instances", "hello")
 		return out.code == 0 && strings.Contains(out.stdout, "ineligible")
 	})
-	eventually(t, 30*time.Second, "both gateways pick by the views of another leader", func() bool {
+
+	eventually(t, "both gateways pick by the views of another leader", func() bool {
 		return strings.Contains(p.must("status", "hello").stdout, "picked by: gateway/gw1, gateway/gw2\n")
 	})
+
 	if got := p.answers(one, "hello", 30); got[""] != 0 || got[ill.ID] != 0 {
 		t.Errorf("under another leader: %v", got)
 	}
@@ -199,22 +181,23 @@ func TestAStoppedInstanceLeavesAndComesBackByTheRampAndWhereAllAreOutAllAreServe
 	}
 	// One of three is stopped, and goes on.
 	signal(syscall.SIGSTOP, all[0])
-	eventually(t, time.Minute, "the stopped one is out", func() bool { return w.weight("hello", all[0].ID) == 0 })
+	eventually(t, "the stopped one is out", func() bool { return w.weight("hello", all[0].ID) == 0 })
 	w.spared(w.gateway, "hello", all[0].ID)
 	settled := w.inView("hello", all[1].ID).Since.Add(62 * time.Second) // they came into rotation together
-	eventually(t, 2*time.Minute, "the others are past their own ramp of a minute", func() bool { return time.Now().After(settled) })
+	eventually(t, "the others are past their own ramp of a minute", func() bool { return time.Now().After(settled) })
 	signal(syscall.SIGCONT, all[0])
-	eventually(t, 2*time.Minute, "it is back, at the ramp's first step", func() bool { return w.weight("hello", all[0].ID) > 0 })
+	eventually(t, "it is back, at the ramp's first step", func() bool { return w.weight("hello", all[0].ID) > 0 })
 	if got := w.weight("hello", all[0].ID); got != 0.1 && got != 0.25 {
 		t.Errorf("it comes back with weight %v", got)
 	}
-	eventually(t, 20*time.Second, "it is sent its share", func() bool {
+	eventually(t, "it is sent its share", func() bool {
 		got := w.answers(w.gateway, "hello", 100)
 		return got[all[0].ID] > 0 && got[all[0].ID] <= 20 && got[""] == 0
 	})
+
 	// All three are stopped: the guard has them all served, and what goes on answers.
 	signal(syscall.SIGSTOP, all...)
-	eventually(t, time.Minute, "all are out by their verdicts", func() bool {
+	eventually(t, "all are out by their verdicts", func() bool {
 		for _, s := range w.instances("hello") {
 			if s.Verdict != "ineligible" {
 				return false
@@ -222,11 +205,13 @@ func TestAStoppedInstanceLeavesAndComesBackByTheRampAndWhereAllAreOutAllAreServe
 		}
 		return w.weight("hello", all[0].ID) == 1
 	})
+
 	signal(syscall.SIGCONT, all...)
-	eventually(t, 10*time.Second, "they answer again", func() bool {
+	eventually(t, "they answer again", func() bool {
 		got := w.answers(w.gateway, "hello", 30)
 		return got[""] == 0 && len(got) > 1
 	})
+
 	for id, s := range w.instances("hello") {
 		if s.Verdict == "eligible" {
 			t.Errorf("%s is eligible already: it was not shown that the guard serves it: %+v", id, s)

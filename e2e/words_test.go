@@ -1,3 +1,5 @@
+//go:build slow
+
 package e2e
 
 import (
@@ -5,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // faltering is a program in Python that says of its database whatever it is
@@ -47,10 +48,11 @@ func TestAPythonInstanceWhoseDatabaseFaltersLosesWeightAndStays(t *testing.T) {
 	if code != 200 {
 		t.Fatalf("it is answered by %d %s", code, id)
 	}
-	eventually(t, time.Minute, "its weight falls by its word", func() bool {
+	eventually(t, "its weight falls by its word", func() bool {
 		s := w.instances("shop")[id]
 		return s.Verdict == "degraded" && s.Rule == "dependency"
 	})
+
 	why := w.must("explain", "shop/"+id).stdout
 	for _, want := range []string{"database is degraded by 60%", "database degraded by 60.0% (pool exhausted); authority weight"} {
 		if !strings.Contains(why, want) {
@@ -62,9 +64,10 @@ func TestAPythonInstanceWhoseDatabaseFaltersLosesWeightAndStays(t *testing.T) {
 			t.Errorf("its sibling is %+v", s)
 		}
 	}
-	eventually(t, time.Minute, "it says that all is well", func() bool { // whichever answers, until it is this one
+	eventually(t, "it says that all is well", func() bool {
 		_, answered, _ := w.get("shop", "/database/0")
 		return answered == id
 	})
-	eventually(t, time.Minute, "its word is taken back", func() bool { return w.instances("shop")[id].Verdict == "eligible" })
+
+	eventually(t, "its word is taken back", func() bool { return w.instances("shop")[id].Verdict == "eligible" })
 }

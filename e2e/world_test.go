@@ -1,5 +1,6 @@
-// Package e2e tests the product as its users meet it: the real binary, real
-// processes, real sockets, one file per capability. Read [world] first.
+// Package e2e tests the fairlead binary with real processes and sockets. Build tags select the
+// tier of each file; see CONTRIBUTING.md. With -race, the binary under test is also built with
+// -race, and a race in any of its processes fails the test.
 package e2e
 
 import (
@@ -7,7 +8,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -36,13 +36,12 @@ var (
 	testcaller string // a caller by package resolver
 )
 
+// hangTimeout ends a wait that would otherwise never return. It is not an assertion about speed:
+// deadlines are tested in virtual time, in the packages that implement them.
+const hangTimeout = 3 * time.Minute
+
 func TestMain(m *testing.M) {
 	shelter.Tests()
-	flag.Parse()
-	if err := flag.Set("test.parallel", "8"); err != nil { // the tests wait more than they compute
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
 	dir, err := os.MkdirTemp("", "fairlead-e2e")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -62,7 +61,7 @@ func buildAll(dir string) error {
 	fairlead, testapp, testapp2 = filepath.Join(dir, "fairlead"), filepath.Join(dir, "testapp"), filepath.Join(dir, "v2", "testapp")
 	testcaller = filepath.Join(dir, "testcaller")
 	for _, args := range [][]string{
-		{"-o", fairlead, "../cmd/fairlead"},
+		{raceFlag, "-o", fairlead, "../cmd/fairlead"},
 		{"-o", testapp, "./testapp"},
 		{"-o", testcaller, "./testcaller"},
 		{"-ldflags", "-X main.version=2", "-o", testapp2, "./testapp"},
@@ -82,6 +81,7 @@ type world struct {
 	ops     string
 	gateway string // host:port of the gateway's public listener
 	poll    string
+	races   string   // directory for the race detector's reports
 	enter   []string // a command before each of its own, e.g. nsenter
 }
 
@@ -94,9 +94,10 @@ func newWorld(t *testing.T) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{t: t, data: data, api: porttest.Free(t), ops: porttest.Free(t), gateway: porttest.Free(t), poll: porttest.Free(t)}
+	w := &world{t: t, data: data, races: t.TempDir(), api: porttest.Free(t), ops: porttest.Free(t), gateway: porttest.Free(t), poll: porttest.Free(t)}
 	t.Cleanup(func() {
 		killStrays(t, data)
+		w.reportRaces()
 		if t.Failed() {
 			t.Logf("data folder kept for a look: %s", data)
 			return
@@ -106,6 +107,19 @@ func newWorld(t *testing.T) *world {
 		}
 	})
 	return w
+}
+
+// reportRaces fails the test if any process of the installation detected a data race. The exit
+// status is not enough, because most processes are killed.
+func (w *world) reportRaces() {
+	reports, err := os.ReadDir(w.races)
+	if err != nil {
+		w.t.Error(err)
+	}
+	for _, report := range reports {
+		text, _ := os.ReadFile(filepath.Join(w.races, report.Name()))
+		w.t.Errorf("data race in the binary under test:\n%s", text)
+	}
 }
 
 // killStrays ends whatever still runs out of the data folder.
@@ -189,23 +203,23 @@ func (p *process) signal(s os.Signal) {
 	}
 }
 
-func (p *process) wait(d time.Duration) error {
+func (p *process) wait() error {
 	p.t.Helper()
 	select {
 	case <-p.done:
 		return p.err
-	case <-time.After(d):
-		p.t.Fatalf("%s has not ended within %s:\n%s", p.name, d, p.out.tail(60))
+	case <-time.After(hangTimeout):
+		p.t.Fatalf("%s has not ended within %s:\n%s", p.name, hangTimeout, p.out.tail(60))
 		return nil
 	}
 }
 
 // waitFor waits for a line that contains text.
-func (p *process) waitFor(text string, d time.Duration) string {
+func (p *process) waitFor(text string) string {
 	p.t.Helper()
-	line, ok := p.out.waitFor(text, d)
+	line, ok := p.out.waitFor(text)
 	if !ok {
-		p.t.Fatalf("%s has not said %q within %s:\n%s", p.name, text, d, p.out.tail(60))
+		p.t.Fatalf("%s has not said %q within %s:\n%s", p.name, text, hangTimeout, p.out.tail(60))
 	}
 	return line
 }
@@ -237,8 +251,8 @@ func (l *lines) close() {
 	l.wake = make(chan struct{})
 }
 
-func (l *lines) waitFor(text string, d time.Duration) (string, bool) {
-	deadline := time.After(d)
+func (l *lines) waitFor(text string) (string, bool) {
+	deadline := time.After(hangTimeout)
 	for {
 		l.mu.Lock()
 		all, wake, ended := l.buf.String(), l.wake, l.ended
@@ -271,7 +285,8 @@ func (l *lines) tail(n int) string {
 }
 
 func (w *world) env() []string {
-	return append(os.Environ(), "FAIRLEAD_DATA="+w.data, "NO_COLOR=1")
+	return append(os.Environ(), "FAIRLEAD_DATA="+w.data, "NO_COLOR=1",
+		"GORACE=atexit_sleep_ms=0 log_path="+filepath.Join(w.races, "race"))
 }
 
 // up starts everything in one process and waits until it is up.
@@ -279,7 +294,7 @@ func (w *world) up(extra ...string) *process {
 	w.t.Helper()
 	args := append([]string{"up", "--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--poll", w.poll}, extra...)
 	p := w.start(args...)
-	p.waitFor("fairlead is up", 20*time.Second)
+	p.waitFor("fairlead is up")
 	return p
 }
 
@@ -294,7 +309,7 @@ func (r result) all() string { return r.stdout + r.stderr }
 // run runs the command line to its end.
 func (w *world) run(args ...string) result {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(w.t.Context(), hangTimeout)
 	defer cancel()
 	line := w.line(append([]string{fairlead}, args...)...)
 	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
@@ -433,16 +448,16 @@ func (w *world) tryGet(service, path string) (int, string, http.Header, error) {
 }
 
 // eventually polls a condition of the outside world that gives no signal.
-func eventually(t *testing.T, d time.Duration, what string, cond func() bool) {
+func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(d)
+	deadline := time.Now().Add(hangTimeout)
 	for {
 		began := time.Now()
 		if cond() {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %s: %s", d, what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 		// Most conditions start a process: who only waits leaves the processors to others.
 		time.Sleep(min(max(20*time.Millisecond, 3*time.Since(began)), 500*time.Millisecond))
@@ -464,7 +479,7 @@ type load struct {
 func (w *world) startLoad(service, path string, workers int) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{t: w.t, stop: cancel, seen: map[string]int{}}
-	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: workers}, Timeout: 30 * time.Second}
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: workers}, Timeout: hangTimeout}
 	for range workers {
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
@@ -537,5 +552,28 @@ func (l *load) end() map[string]int {
 func (l *load) more(n int64) {
 	l.t.Helper()
 	from := l.answered.Load()
-	eventually(l.t, 20*time.Second, fmt.Sprintf("%d more answers", n), func() bool { return l.answered.Load() >= from+n })
+	eventually(l.t, fmt.Sprintf("%d more answers", n), func() bool { return l.answered.Load() >= from+n })
+}
+
+// ask sends one GET by an entrance, and says which instance answered; empty is
+// none, or a failure.
+func (w *world) ask(address, service string) (instance string, code int) {
+	ctx, cancel := context.WithTimeout(w.t.Context(), 3*time.Second)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/", nil)
+	if err != nil {
+		w.t.Error(err)
+		return "", 0
+	}
+	req.Host = service + ".localhost"
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return "", 0
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(resp.Body)
+	if f := strings.Fields(string(b)); err == nil && resp.StatusCode == http.StatusOK && len(f) > 1 {
+		return f[1], resp.StatusCode
+	}
+	return "", resp.StatusCode
 }
