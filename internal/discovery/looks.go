@@ -236,7 +236,7 @@ func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
 	}
 	s.m.looked = t.p.cfg.Now()
 	for _, l := range looks {
-		if x := t.probing.byHandle.Get(l.Instance); x != nil && x.by(s.m.Handle) {
+		if x := t.probing.byHandle.Get(l.Instance); x != nil && !x.routine(l) && x.by(s.m.Handle) {
 			if l.Result != eligibility.Good {
 				t.detection.sample(l.Instance, time.Now().Add(-max(l.Age, 0)))
 			}
@@ -244,6 +244,11 @@ func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
 		}
 	}
 	return true
+}
+
+// routine reports whether a probe result is a plain success with no earlier result to replace.
+func (x *target) routine(l ProbeLook) bool {
+	return l.Result == eligibility.Good && l.Detail == "" && len(x.seen) == 0
 }
 
 // mostDetail is how long a prober's word for people may be, in bytes.

@@ -104,10 +104,7 @@ func (in *Ingest) tell(s *service, k kind, t tally) {
 	if at >= 0 {
 		s.groups[k][at].second(in.tick).tally.add(&t)
 	}
-	if s.called != in.tick {
-		s.called = in.tick
-		in.called = append(in.called, s)
-	}
+	s.called = in.tick
 }
 
 func (g *group) name() label { return g.caller }
@@ -132,23 +129,19 @@ func (in *Ingest) account(o *open) {
 
 // charge decides, at the end of a second, which callers are charged with what
 // they saw of a service.
-func (in *Ingest) charge() {
-	for _, s := range in.called {
-		for k := range kinds {
-			for _, g := range s.groups[k] {
-				if !g.everywhere(in.tick) {
-					continue
-				}
-				if !g.charged(in.tick) {
-					g.since = in.tick
-				}
-				g.until = in.tick + chargedFor
+func (in *Ingest) charge(s *service) {
+	for k := range kinds {
+		for _, g := range s.groups[k] {
+			if !g.everywhere(in.tick) {
+				continue
 			}
-			s.groups[k] = slices.DeleteFunc(s.groups[k], func(g *group) bool { return g.stale(in.tick) })
+			if !g.charged(in.tick) {
+				g.since = in.tick
+			}
+			g.until = in.tick + chargedFor
 		}
+		s.groups[k] = slices.DeleteFunc(s.groups[k], func(g *group) bool { return g.stale(in.tick) })
 	}
-	clear(in.called)
-	in.called = in.called[:0]
 }
 
 // settle puts the second's row together, without what charged callers saw fail,

@@ -24,7 +24,7 @@ func TestTheSecondsAfterARefusalAreToldAsTheyAre(t *testing.T) {
 			for range 2 {
 				in.Seal()
 			}
-			if len(in.dirty) > 0 && in.dirty[0].Handle == 1 {
+			if in.instances.Get(1).dirty {
 				t.Error("it is looked at in each second from then on")
 			}
 		})

@@ -39,17 +39,16 @@ type Ingest struct {
 	mu        sync.Mutex
 	instances ByHandle[open]      // the open row of each instance
 	services  map[string]*service // :: name → service, while it has instances
-	dirty     []*open             // rows with something in them
 	refused   []*open             // rows with a refusal in them that [Ingest.SealEarly] did not look at
 	early     []TickRow           // rows of this second that are sealed already
 	watches   map[uint32]*eligibility.Watch
 	speakers  speakers
 	interval  int // seconds between one prober's looks
 	tick      int64
-	first     int64      // tick
-	batches   uint64     // of outcomes, two passes each
-	called    []*service // in this second, by callers that are told apart
-	found     []found    // of the batch in hand; kept to be used again
+	first     int64   // tick
+	batches   uint64  // of outcomes, two passes each
+	lastRows  int     // number of rows in the previous tick
+	found     []found // of the batch in hand; kept to be used again
 	crowded   uint64
 	discarded map[Reason]uint64
 	bytes     map[string]uint64 // :: class → bytes as they came
@@ -68,6 +67,11 @@ type open struct {
 	dirty   bool
 	refused bool // it is among those with a refusal
 
+	// Either flag seals the row in this tick. They are set on arrival so that Seal need not read
+	// routine probe results and self-reports.
+	probeChanged bool // a probe failed, or is a prober's first success
+	selfChanged  bool // self differs from selfTold
+
 	Instance
 	voices   *voices              // nil until an identity of several streams calls it
 	out      *eligibility.Charged // what is left out of row, as it is sealed
@@ -79,6 +83,10 @@ type open struct {
 	selfAt   int64
 	cleanAt  int64 // the tick from which clean running is held back; 0 is none
 	closes   int64 // up to this tick seconds are told as they are: a caller was refused, and others were not
+
+	// Initial storage for probes, well and Probers, which saves three cache misses per probe result.
+	probesBuf           [4]eligibility.Probe
+	wellBuf, probersBuf [2]uint32
 }
 
 // service numbers the services, so that a reporter's sums need no strings.
@@ -90,6 +98,8 @@ type service struct {
 	unnamed   [kinds]int64    // when one of no name called last
 	called    int64           // the last tick in which callers are told apart
 	last      int64           // the last tick in which anybody called it
+
+	dirty []*open // instances with unsealed evidence
 
 	undeclared struct{ self, outcomes int64 } // the last tick in which each came, and the profile did not name it
 }
@@ -110,8 +120,10 @@ func (in *Ingest) Know(x Instance) {
 	if o == nil {
 		o = &open{service: in.service(x.Service)}
 		in.instances.Set(x.Handle, o)
+		o.probes, o.well = o.probesBuf[:0], o.wellBuf[:0]
 	}
 	o.Instance, o.heard = x, x.Profile.Outcomes
+	o.Probers = append(o.probersBuf[:0], x.Probers...)
 }
 
 // service of the name, with one more instance.
@@ -141,6 +153,6 @@ func (in *Ingest) Forget(handle uint32) {
 func (in *Ingest) touch(o *open) {
 	if !o.dirty {
 		o.dirty = true
-		in.dirty = append(in.dirty, o)
+		o.service.dirty = append(o.service.dirty, o)
 	}
 }

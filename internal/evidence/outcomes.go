@@ -103,12 +103,14 @@ func (in *Ingest) Outcomes(r *Reporter, b Batch) {
 	clear(r.batch)
 	in.batches += 2
 	in.found = in.found[:0]
-	for i := range b.Rows { // first what the reporter saw in all, for comparison
+	for i := range b.Rows { // in a loop of their own, the cache misses of these lookups overlap
 		o, n, failed := in.row(&b.Rows[i])
 		in.found = append(in.found, found{o, n, failed})
-		if o != nil && o.once(in.batches) {
+	}
+	for _, x := range in.found { // the reporter's totals, for comparison
+		if o := x.o; o != nil && o.once(in.batches) {
 			f := r.batch[o.service]
-			f.n, f.failed = f.n+uint64(n), f.failed+uint64(failed)
+			f.n, f.failed = f.n+uint64(x.n), f.failed+uint64(x.failed)
 			r.batch[o.service] = f
 		}
 	}

@@ -26,31 +26,46 @@ func (in *Ingest) Seal() Tick {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	t := Tick{Number: in.tick, Begins: in.tick == in.first}
-	for _, o := range in.dirty {
+	t.Rows, in.early = slices.Grow(in.early, in.lastRows+in.lastRows/16), nil
+	for _, s := range in.services {
+		t.Rows = in.sealService(s, t.Rows)
+	}
+	if in.lastRows = len(t.Rows); in.lastRows == 0 {
+		t.Rows = nil
+	}
+	slices.SortFunc(t.Rows, func(a, b TickRow) int { return cmp.Compare(a.Instance, b.Instance) })
+	in.speakers.forget(in.tick)
+	in.tick++
+	return t
+}
+
+// sealService appends a service's rows for this tick. Sealing takes several passes, and one
+// service's instances fit in the CPU cache where the whole fleet does not.
+func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
+	for _, o := range s.dirty {
 		if o.early != in.tick {
 			in.account(o)
 		}
 	}
-	in.charge()
-	for _, o := range in.dirty {
+	if s.called == in.tick {
+		in.charge(s)
+	}
+	for _, o := range s.dirty {
 		if o.early != in.tick {
 			o.service.now.take(o.settle(in.tick))
 		}
 	}
-	for _, o := range in.dirty {
+	for _, o := range s.dirty {
 		if o.early != in.tick {
 			o.compare()
 		}
 	}
-	for _, o := range in.dirty {
-		if o.service.now.n > 0 {
-			o.service.last = in.tick
-		}
-		o.service.now = fare{}
+	if s.now.n > 0 {
+		s.last = in.tick
 	}
-	t.Rows, in.early = in.early, nil
-	held := in.dirty[:0]
-	for _, o := range in.dirty {
+	s.now = fare{}
+	held := s.dirty[:0]
+	for _, o := range s.dirty {
 		if o.Handle == 0 { // forgotten meanwhile
 			continue
 		}
@@ -61,18 +76,15 @@ func (in *Ingest) Seal() Tick {
 		}
 		in.doubt(o)
 		if e, full := o.seal(in.tick); full {
-			t.Rows = append(t.Rows, TickRow{o.Handle, e})
+			rows = append(rows, TickRow{o.Handle, e})
 		}
 		if o.dirty {
 			held = append(held, o)
 		}
 	}
-	clear(in.dirty[len(held):])
-	in.dirty = held
-	slices.SortFunc(t.Rows, func(a, b TickRow) int { return cmp.Compare(a.Instance, b.Instance) })
-	in.speakers.forget(in.tick)
-	in.tick++
-	return t
+	clear(s.dirty[len(held):])
+	s.dirty = held
+	return rows
 }
 
 // SealEarly seals rows of this second before its end: those with a refusal in
@@ -104,7 +116,7 @@ func (in *Ingest) SealEarly(take func(TickRow) bool) {
 		*o = p
 		o.early, o.dirty, o.closes = in.tick, false, 0
 		in.early = append(in.early, row)
-		in.dirty = slices.DeleteFunc(in.dirty, func(x *open) bool { return x == o })
+		o.service.dirty = slices.DeleteFunc(o.service.dirty, func(x *open) bool { return x == o })
 	}
 	clear(in.refused)
 	in.refused = in.refused[:0]
@@ -121,6 +133,9 @@ func (in *Ingest) refusal(o *open) {
 
 // doubt marks what suspect probers say: all looks of the second are in by now.
 func (in *Ingest) doubt(o *open) {
+	if !o.probeChanged {
+		return
+	}
 	for i := range o.probes {
 		p := &o.probes[i]
 		p.Suspect = p.Result != eligibility.Good && in.watches[p.Prober].Suspect(in.tick)
@@ -145,7 +160,7 @@ func (o *open) seal(now int64) (e eligibility.Evidence, full bool) {
 		o.row = eligibility.Outcomes{}
 	}
 	e.Charged, o.out = o.out, nil
-	if !bad && !o.troubled() && !closes && e.Charged == nil && (now+int64(o.Handle))%cleanRun != 0 {
+	if !bad && !o.probeChanged && !o.selfChanged && !closes && e.Charged == nil && (now+int64(o.Handle))%cleanRun != 0 {
 		return e, false
 	}
 	if o.clean.OK > 0 {
@@ -161,18 +176,10 @@ func (o *open) seal(now int64) (e eligibility.Evidence, full bool) {
 	if o.self != nil {
 		e.Self, o.selfTold, o.selfAt = o.self, *o.self, now
 	}
-	o.row, o.clean, o.probes, o.self, o.cleanAt = eligibility.Outcomes{}, eligibility.Outcomes{}, nil, nil, 0
+	o.row, o.clean, o.probes, o.self, o.cleanAt = eligibility.Outcomes{}, eligibility.Outcomes{}, o.probes[:0], nil, 0
+	o.probeChanged, o.selfChanged = false, false
 	o.dirty = now < o.closes
 	return e, e.Charged != nil || len(e.Outcomes) > 0 || len(e.Probes) > 0 || e.Self != nil
-}
-
-// troubled reports whether a look failed, or is a prober's first good one, or the
-// workload's word changed.
-func (o *open) troubled() bool {
-	return o.self != nil && (o.selfAt == 0 || !same(*o.self, o.selfTold)) ||
-		slices.ContainsFunc(o.probes, func(p eligibility.Probe) bool {
-			return p.Result != eligibility.Good || !slices.Contains(o.well, p.Prober)
-		})
 }
 
 // remember notes by whom a good look is nothing new from now on.

@@ -58,6 +58,9 @@ func (in *Ingest) Probes(prober uint32, looks []Look) {
 			w.See(l.Instance, l.Result, in.tick)
 			in.touch(o)
 			o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: l.Result, Count: 1})
+			if l.Result != eligibility.Good || !slices.Contains(o.well, prober) {
+				o.probeChanged = true
+			}
 			if l.Result == eligibility.Refused {
 				in.refusal(o)
 			}
@@ -134,11 +137,12 @@ func (in *Ingest) self(by, about uint32, s *eligibility.Self) {
 	case !o.Profile.Self:
 		in.discarded[Undeclared]++
 		o.service.undeclared.self = in.tick
+	case o.self == s: // already recorded and not sealed yet
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
 		in.discarded[OutOfRange]++
 	default:
 		in.touch(o)
-		o.self = s
+		o.self, o.selfChanged = s, o.selfAt == 0 || !same(*s, o.selfTold)
 	}
 }
 
