@@ -71,8 +71,8 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 		t.Errorf("only hello-00001 should ever have answered: %v", seen)
 	}
 	s := w.status("hello")
-	if s.serving() != "hello-00001" || s.Deployment.Error == "" || s.Deployment.RetryAt == "" {
-		t.Errorf("traffic should stay, with the error and the time of the next try: %+v", s)
+	if s.serving() != "hello-00001" || s.Deployment.Error == "" || s.Deployment.RetryAt != "" {
+		t.Errorf("traffic should stay, with the error and no retry: %+v", s)
 	}
 }
 

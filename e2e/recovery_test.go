@@ -37,7 +37,7 @@ func TestAfterEveryFailureGatewaysRoutesCatalogAndTheAnswerAgree(t *testing.T) {
 		"landed":    publishThatErrsAndLanded,
 		"life":      deleteAndCreateAgain,
 		"teardown":  writeDuringATeardown,
-		"pending":   pendingOutlivesItsBackOff,
+		"pending":   failedReleaseWaitsForRetry,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -225,9 +225,8 @@ func writeDuringATeardown(t *testing.T, p *plant, f *faults, name string) {
 	c.end()
 }
 
-// A revision whose attempt failed is not collected while its retry is waited
-// for, and is the one that the retry finishes.
-func pendingOutlivesItsBackOff(t *testing.T, p *plant, _ *faults, name string) {
+// A failed release stays failed until it is retried, which creates a new revision.
+func failedReleaseWaitsForRetry(t *testing.T, p *plant, _ *faults, name string) {
 	p.deploy(name)
 	c := p.call(name, 2, one(name))
 	c.more(20)
@@ -237,16 +236,18 @@ func pendingOutlivesItsBackOff(t *testing.T, p *plant, _ *faults, name string) {
 	failed := time.Now()
 	p.stays(name, one(name), grace)
 	s := p.status(name)
-	if len(s.Revisions) != 2 || s.Deployment.State != "waiting" || s.Deployment.Revision != two(name) {
-		t.Errorf("%s after the failure it should wait: %+v %+v", time.Since(failed), s.Deployment, s.Revisions)
+	if len(s.Revisions) != 2 || s.Deployment.State != "failed" || s.Deployment.Revision != two(name) {
+		t.Errorf("%s after the failure it should stay failed: %+v %+v", time.Since(failed), s.Deployment, s.Revisions)
 	}
 	if err := os.WriteFile(missing, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.expect(one(name), two(name))
-	p.agree(name, two(name))
-	c.expect(two(name))
+	retried := name + "-00003"
+	c.expect(one(name), retried)
+	p.must("retry", name)
+	p.agree(name, retried)
+	c.expect(retried)
 	c.more(20)
-	p.finished(name, 2, 2)
+	p.finished(name, 1, 3)
 	c.end()
 }

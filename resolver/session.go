@@ -262,9 +262,11 @@ func (h *Holder) acknowledgement() *pb.FollowRequest {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	m := &pb.FollowAck{Serves: heldProto(h.applied), Keeps: heldProto(h.kept)}
-	objections := h.applied.Objections()
+	objections, orphaned := h.applied.Objections(), h.applied.Orphaned()
 	for _, service := range slices.Sorted(maps.Keys(objections)) {
-		m.Refused = append(m.Refused, &pb.RefusedRoute{Service: service, Reason: objections[service]})
+		m.Refused = append(m.Refused, &pb.RefusedRoute{
+			Service: service, Reason: objections[service], Orphaned: slices.Contains(orphaned, service),
+		})
 	}
 	if h.keepErr != nil {
 		m.KeepError = h.keepErr.Error()

@@ -69,7 +69,8 @@ type commands struct {
 	Restart     restartCmd     `cmd:"" group:"services" help:"Replace every instance, one by one."`
 	Traffic     trafficCmd     `cmd:"" group:"services" help:"Divide the traffic among revisions, or move tags."`
 	Rollback    rollbackCmd    `cmd:"" group:"services" help:"Send all traffic to what served before, with its configuration."`
-	Abort       abortCmd       `cmd:"" group:"services" help:"End what is in progress: it is undone and not tried again."`
+	Retry       retryCmd       `cmd:"" group:"services" help:"Run a failed deploy, rollback or traffic change again."`
+	Abort       abortCmd       `cmd:"" group:"services" help:"Cancel and undo the operation in progress, or discard a failed release."`
 	Pause       pauseCmd       `cmd:"" group:"services" help:"Have what is in progress hold before its next step."`
 	Resume      resumeCmd      `cmd:"" group:"services" help:"End a pause."`
 	Delete      deleteCmd      `cmd:"" group:"services" help:"Withdraw, stop and forget a service."`

@@ -111,7 +111,7 @@ func (cmd *deployCmd) check(c *call) error {
 	return nil
 }
 
-// standing is the desired document, or nil where there is none.
+// standing returns the settings that a deploy starts from, or nil for a new service.
 func (c *call) standing(cl *client, name string) (*fairleadv1.Service, error) {
 	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
 	if err = remote(err); errors.Is(err, fault.NotFound) {
@@ -119,6 +119,11 @@ func (c *call) standing(cl *client, name string) (*fairleadv1.Service, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if base := resp.Msg.GetLastSuccessful(); base != nil {
+		fmt.Fprintf(c.env.Stderr, "The previous rollout of %s has not succeeded. "+
+			"Starting from the settings of the last successful deploy.\n", name)
+		return base, nil
 	}
 	return resp.Msg.GetService(), nil
 }

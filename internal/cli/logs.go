@@ -16,6 +16,7 @@ type logsCmd struct {
 	Name     string        `arg:"" help:"Name of the service."`
 	Follow   bool          `short:"f" name:"follow" help:"Go on with what is written. Where the API goes away, wait for it to come back."`
 	Instance string        `name:"instance" placeholder:"ID" help:"Of one instance only."`
+	Revision string        `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`
 	Tail     int32         `name:"tail" placeholder:"N" default:"100" help:"How many last lines of each instance. Default: ${default}."`
 	Wait     time.Duration `name:"wait" placeholder:"D" default:"10m" help:"How long to wait for an API that went away. Default: ${default}."`
 }
@@ -99,6 +100,7 @@ func (r *logReader) tail() int32 {
 func (r *logReader) read(ctx context.Context, cl *client) error {
 	s, err := cl.StreamLogs(ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{
 		Service: r.cmd.Name, Instance: r.cmd.Instance, Follow: r.cmd.Follow, TailLines: r.tail(),
+		Revision: r.cmd.Revision,
 	}))
 	if err != nil {
 		return err

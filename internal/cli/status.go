@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/service"
 )
 
 type statusCmd struct {
@@ -58,7 +61,15 @@ func (p *printer) status(s *fairleadv1.GetStatusResponse) {
 	if n := s.GetRefused(); n > 0 {
 		p.line("refused        %d by policy, which may still pick by what they hold: fairlead subscribers %s", n, s.GetService())
 	}
-	p.deployment(s.GetDeployment())
+	failed := s.GetFailedRelease()
+	if !proto.Equal(failed, s.GetDeployment()) {
+		p.deployment(s.GetDeployment())
+	}
+	if failed != nil {
+		p.line("%s %s (%s): %s", p.paint(red, "failed release"),
+			cmp.Or(failed.GetRevision(), "traffic change"), failed.GetReasonCode(), failed.GetError())
+		p.line("               %s", service.FailedReleaseHint(s.GetService()))
+	}
 	for _, w := range s.GetStops() {
 		p.line("waits          %s", w)
 	}
@@ -154,6 +165,9 @@ func (p *printer) deployment(d *fairleadv1.DeploymentStatus) {
 	p.line("last change    %s", text)
 	if d.GetHeld() != "" {
 		p.line("held           %s", d.GetHeld())
+	}
+	if d.GetReasonCode() != "" {
+		p.line("reason         %s", d.GetReasonCode())
 	}
 	if d.GetError() != "" {
 		p.line("error          %s", d.GetError())

@@ -483,6 +483,12 @@ func (p *plane) do(args []string) error {
 			Steps:      []saga.Step{{Name: "queue", State: "done"}, {Name: "ready", State: "failed", Text: "exit status 3"}},
 			FailedStep: "ready", Error: "exit status 3", LastLines: []string{"no database", "\x1b]0;pwned\x07\u202etxt"}, RetryAt: time.Now().Add(time.Minute), Started: time.Now(),
 		})
+	case "crashes": // generation 2 of a service ends in a release failure
+		return p.put(service.KindSaga, args[1]+".crashed", saga.Record{
+			ID: args[1] + ".crashed", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00002",
+			Generation: 2, Attempt: 1, State: saga.Failed, FailedStep: "ready",
+			Code: service.FailureCrashLoop, Error: "exit status 3", Started: time.Now(),
+		})
 	case "progress": // a deployment of a service is at a step; held when a reason is given
 		r := saga.Record{
 			ID: args[1] + ".deploy", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00009", Generation: 2, Attempt: 1, State: saga.Running,

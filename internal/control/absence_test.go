@@ -19,7 +19,10 @@ import (
 // absence is such a region, with all of it under way.
 func absence(r *rig) {
 	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
-		return hosttest.Behaviour{NeverListens: runs(a, "broken"), ReadyAfter: time.Second}
+		if runs(a, "broken") {
+			return hostError
+		}
+		return hosttest.Behaviour{ReadyAfter: time.Second}
 	})
 	for _, name := range []string{"steady", "warm", "deploying", "failing", "paused", "lagging", "deleted"} {
 		r.write(name, func(d *service.Desired) { d.Instances, d.Template.Command = 2, []string{"one"} })

@@ -56,7 +56,7 @@ func (j *job) stopCollected(ctx context.Context, r *saga.Run) error {
 func (j *job) retire(_ context.Context, r *saga.Run) error {
 	s := j.snapshot()
 	rev := s.Revision(r.Record.Subject)
-	if !rev.Exists() || s.Catalog.Value.KeepsRunning(r.Record.Subject) {
+	if !rev.Exists() || s.Catalog.Value.KeepsRunning(r.Record.Subject) || s.IsFailedRelease(r.Record.Subject) {
 		r.Text("nothing to retire")
 		return nil
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -96,6 +95,9 @@ func (j *job) prepare(ctx context.Context, r *saga.Run, rev service.Revision) er
 		err := j.ask(ctx, r, host, prepareWait, func(ctx context.Context) error {
 			return j.c.cfg.Hosts.Prepare(ctx, j.led.Epoch(), host, rev.Name, rev.Template)
 		})
+		if errors.Is(err, fault.Invalid) {
+			return failure(service.FailureCannotStart, "host %s cannot run it: %v", host, err)
+		}
 		if errors.Is(err, fault.Exhausted) {
 			j.refuses(host, err)
 		}
@@ -114,6 +116,11 @@ func (j *job) assign(ctx context.Context, r *saga.Run, rev service.Revision, slo
 // assignFor is assign; a process of an earlier round stays until the new one has
 // been live for so long.
 func (j *job) assignFor(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, dwell time.Duration) error {
+	if len(slots) > 0 && j.exclusive(rev.Name) {
+		if err := j.stopPredecessors(ctx, r, rev); err != nil {
+			return err
+		}
+	}
 	return each(slots, func(s service.Slot) error {
 		err := j.ask(ctx, r, s.Host, commandWait, func(ctx context.Context) error {
 			return j.c.cfg.Hosts.Assign(ctx, j.led.Epoch(), s.Host, rev.Assignment(s.ID, dwell))
@@ -142,7 +149,10 @@ func (j *job) stopLeaving(ctx context.Context, rev service.Revision, reason stri
 			return nil
 		}
 		if connected {
-			err := j.c.cfg.Hosts.Stop(ctx, j.led.Epoch(), s.Host, service.Stop{Slot: s.ID, Minted: rev.Minted, Drain: rev.Template.DrainTime(), Reason: reason})
+			err := j.c.cfg.Hosts.Stop(ctx, j.led.Epoch(), s.Host, service.Stop{
+				Slot: s.ID, Minted: rev.Minted, Drain: rev.Template.DrainTime(), Reason: reason,
+				KeepLogs: j.snapshot().RolloutIncomplete(rev),
+			})
 			if err != nil {
 				return fmt.Errorf("host %s did not take the stop of slot %s: %w", s.Host, s.ID, err)
 			}
@@ -175,6 +185,12 @@ type watch struct {
 	// believed of it; zero waits for ever.
 	patience time.Duration
 	why      map[string]string // :: slot → why its instance is not believed
+	// unevaluated reports whether discovery has no verdict for the instance. It is set with believed.
+	unevaluated func(instance string) bool
+	// unreachable holds the hosts that were unreachable at any time during the wait.
+	unreachable map[string]bool
+	// firstRestarts holds each slot's restart count when first seen. Nil disables crash loop detection.
+	firstRestarts map[string]int
 }
 
 type livesSince struct {
@@ -183,7 +199,10 @@ type livesSince struct {
 }
 
 func newWatch(dwell time.Duration, rev service.Revision, round int32) *watch {
-	return &watch{dwell: dwell, rev: rev, round: round, since: map[string]livesSince{}, lines: map[string][]string{}}
+	return &watch{
+		dwell: dwell, rev: rev, round: round,
+		since: map[string]livesSince{}, lines: map[string][]string{}, unreachable: map[string]bool{},
+	}
 }
 
 // judged is a watch that waits for each instance's verdict too: to be ready,
@@ -192,6 +211,10 @@ func newWatch(dwell time.Duration, rev service.Revision, round int32) *watch {
 func (j *job) judged(rev service.Revision, round int32, once bool) *watch {
 	w := newWatch(j.c.cfg.Dwell, rev, round)
 	w.why = map[string]string{}
+	w.unevaluated = func(instance string) bool {
+		v := j.c.cfg.Verdicts.Of(rev.Service, instance)
+		return !v.Ready && v.Unseen
+	}
 	w.believed = func(instance string) (bool, string) {
 		v := j.c.cfg.Verdicts.Of(rev.Service, instance)
 		return v.Ready || once && v.Before, v.Why
@@ -216,6 +239,9 @@ func (w *watch) ready(slots []service.Slot, world *service.World) (n int, again 
 	for _, s := range slots {
 		if i, ok := newest(w.rev.Processes(s.ID, world)); ok && len(i.LastLines) > 0 {
 			w.lines[s.ID] = i.LastLines
+		}
+		if !world.Hosts[s.Host].Heard() {
+			w.unreachable[s.Host] = true
 		}
 		live, ok := liveIn(w.rev.Processes(s.ID, world), s.Host, w.round)
 		if h := world.Hosts[s.Host]; !ok || !h.Heard() {
@@ -281,37 +307,99 @@ func (j *job) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot,
 	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances stayed live for %s within %s", n, len(slots), w.dwell, limit.Round(time.Second)))
 }
 
-// fatal finds an instance that no waiting will help: its host says so, or is lost.
+func failure(code saga.Code, format string, args ...any) *saga.Failure {
+	return &saga.Failure{Code: code, Reason: fmt.Sprintf(format, args...)}
+}
+
+// maxRestarts is how often an instance may be restarted during a rollout. One more exit fails it.
+const maxRestarts = 3
+
+// failOnCrashLoop ends the wait as soon as an instance exceeds maxRestarts.
+func (w *watch) failOnCrashLoop() *watch {
+	w.firstRestarts = map[string]int{}
+	return w
+}
+
+// fatal returns a failure if waiting longer is pointless: a host is lost or an instance keeps exiting.
 func (w *watch) fatal(slots []service.Slot, world *service.World) error {
 	for _, s := range slots {
+		var f *saga.Failure
 		if world.Lost(s.Host) {
-			return &saga.Failure{Reason: fmt.Sprintf("host %s of slot %s is lost", s.Host, s.ID), LastLines: w.lines[s.ID]}
+			f = failure(service.FailureHostUnreachable, "host %s of slot %s is lost", s.Host, s.ID)
+		} else {
+			f = w.crashLoop(s, world)
 		}
-		for _, i := range w.rev.Processes(s.ID, world) {
-			if strings.HasPrefix(i.Detail, "cannot exec") || strings.HasPrefix(i.Detail, "fatal:") {
-				return &saga.Failure{Reason: describe(s, i), LastLines: i.LastLines}
-			}
+		if f != nil {
+			f.LastLines = w.lines[s.ID]
+			return f
 		}
 	}
 	return nil
 }
 
-// notReady says of the first slot that is not ready what is known of it.
+func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
+	i, ok := newest(w.rev.Processes(s.ID, world))
+	if !ok || w.firstRestarts == nil {
+		return nil
+	}
+	if i.HostError { // failed launches do not count against the release
+		w.firstRestarts[s.ID] = i.Restarts + 1
+	} else if _, seen := w.firstRestarts[s.ID]; !seen {
+		w.firstRestarts[s.ID] = i.Restarts
+	}
+	exits, last := i.Restarts-w.firstRestarts[s.ID], i.Before
+	if i.State == service.InstanceExited {
+		exits, last = exits+1, i.Detail
+	}
+	if exits <= maxRestarts {
+		return nil
+	}
+	return failure(service.FailureCrashLoop, "instance %s on host %s exited %d times: %s",
+		s.ID, s.Host, exits, last)
+}
+
+// notReady classifies a missed ready timeout. A release failure in any slot takes precedence over
+// platform failures in others.
 func (w *watch) notReady(slots []service.Slot, world *service.World, reason string) error {
+	var first *saga.Failure
 	for _, s := range slots {
-		if seen, ok := w.since[s.ID]; ok && time.Since(seen.since) >= w.dwell {
-			if why := w.why[s.ID]; why != "" {
-				return &saga.Failure{Reason: fmt.Sprintf("%s and became eligible: instance %s in slot %s on host %s is live, and %s", reason, seen.id, s.ID, s.Host, why), LastLines: w.lines[s.ID]}
-			}
+		f := w.slotNotReady(s, world, reason)
+		if f == nil {
 			continue
 		}
-		i, ok := newest(w.rev.Processes(s.ID, world))
-		if !ok {
-			return &saga.Failure{Reason: fmt.Sprintf("%s: host %s reports no instance in slot %s", reason, s.Host, s.ID)}
+		f.LastLines = w.lines[s.ID]
+		if w.unreachable[s.Host] {
+			f.Code = service.FailureHostUnreachable
 		}
-		return &saga.Failure{Reason: reason + ": " + describe(s, i), LastLines: w.lines[s.ID]}
+		if service.IsReleaseFailure(f.Code) {
+			return f
+		}
+		first = cmp.Or(first, f)
 	}
-	return &saga.Failure{Reason: reason}
+	return cmp.Or(first, failure(service.FailureNotReady, "%s", reason))
+}
+
+// slotNotReady returns why the slot is not ready, or nil if it is.
+func (w *watch) slotNotReady(s service.Slot, world *service.World, reason string) *saga.Failure {
+	code := service.FailureNotReady
+	if seen, ok := w.since[s.ID]; ok && time.Since(seen.since) >= w.dwell {
+		if w.why[s.ID] == "" {
+			return nil
+		}
+		if w.unevaluated(seen.id) {
+			code = saga.CodePlatformError
+		}
+		return failure(code, "%s and became eligible: instance %s in slot %s on host %s is live, and %s",
+			reason, seen.id, s.ID, s.Host, w.why[s.ID])
+	}
+	i, ok := newest(w.rev.Processes(s.ID, world))
+	if !ok {
+		return failure(service.FailureHostError, "%s: host %s reports no instance in slot %s", reason, s.Host, s.ID)
+	}
+	if i.HostError {
+		code = service.FailureHostError
+	}
+	return failure(code, "%s: %s", reason, describe(s, i))
 }
 
 // newest is the instance that says most: the last process of the slot.

@@ -24,8 +24,9 @@ func (j *job) deploy() saga.Definition {
 			{Name: "routes", Do: j.routes, Stands: j.routesStand, Undo: j.unpublish},
 			{Name: "finalize", Do: j.finalize, NoUndo: "it is one commit: done, or not done"},
 		},
-		Resume: j.resumeDeploy,
-		Ending: j.endDeploy,
+		Resume:   j.resumeDeploy,
+		Ending:   j.endDeploy,
+		Terminal: service.IsReleaseFailure,
 	}
 }
 
@@ -112,7 +113,7 @@ func (j *job) prepareSomewhere(ctx context.Context, r *saga.Run, rev service.Rev
 			return placed, cause
 		}
 		if !unsure(err) && !j.refused(placed) || time.Since(j.began) >= rev.Template.ReadyDeadline() {
-			return placed, &saga.Failure{Reason: err.Error()}
+			return placed, err
 		}
 	}
 }
@@ -173,7 +174,6 @@ func (j *job) instances(ctx context.Context, r *saga.Run) error {
 		if err := j.giveWay(ctx, r, rev.Name, plan); err != nil {
 			return err
 		}
-		j.began = time.Now() // the attempt's deadline is for the new one's start
 	}
 	r.Text("%s", spread(rev.Slots))
 	return j.assign(ctx, r, rev, rev.Slots)
@@ -188,8 +188,9 @@ func (j *job) instancesStand(_ context.Context, r *saga.Run) (bool, error) {
 
 func (j *job) ready(ctx context.Context, r *saga.Run) error {
 	rev := j.subject(r).Value
-	limit := max(rev.Template.ReadyDeadline()-time.Since(j.began), 0)
-	if err := j.awaitReady(ctx, r, rev.Slots, j.judged(rev, rev.Round, false), limit); err != nil {
+	// The release gets its full timeout, however long the platform took to place it.
+	limit := rev.Template.ReadyDeadline()
+	if err := j.awaitReady(ctx, r, rev.Slots, j.judged(rev, rev.Round, false).failOnCrashLoop(), limit); err != nil {
 		return err
 	}
 	r.Text("%s live for %s and eligible", plural(len(rev.Slots), "instance"), j.c.cfg.Dwell)

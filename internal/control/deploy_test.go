@@ -69,9 +69,9 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		stop := r.watched("hello", "g1")
 		r.deploy("hello", "two")
-		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		s := r.deploySaga("hello")
-		if s.FailedStep != "ready" || !strings.Contains(s.Error, "exit status 3") || s.RetryAt.IsZero() {
+		if s.FailedStep != "ready" || !strings.Contains(s.Error, "exit status 3") || s.Code != service.FailureCrashLoop {
 			t.Errorf("the saga does not say why: %+v", s)
 		}
 		if why := r.disagreement("hello"); why != "" || r.catalog("hello").Latest != "hello-00001" {
@@ -80,7 +80,7 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 		if n := len(r.live("hello-00002")); n != 0 {
 			t.Errorf("%d instances of the bad release live on", n)
 		}
-		r.within(2*time.Minute, "it is tried again", func() bool { return r.deploySaga("hello").Attempt == 2 })
+		time.Sleep(2 * time.Minute)
 		if revs := list[service.Revision](r, service.KindRevision, "hello"); len(revs) != 2 {
 			t.Errorf("a sibling was minted: %+v", revs)
 		}
@@ -89,7 +89,7 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00003")
 		stop()
 		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
-			if s.Subject == "hello-00002" && s.Kind == service.WorkDeploy && s.State != saga.Superseded {
+			if s.Subject == "hello-00002" && s.Kind == service.WorkDeploy && s.State != saga.Failed {
 				t.Errorf("the bad deploy is %s", s.State)
 			}
 		}
@@ -101,7 +101,7 @@ func TestADeployThatNeverListensSaysWhatItListensOn(t *testing.T) {
 		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "9999") {
 			t.Errorf("the error is %q", s.Error)
 		}
@@ -115,7 +115,7 @@ func TestACommandThatDoesNotExistFailsAtInstall(t *testing.T) {
 		})
 		r.start(options{})
 		r.deploy("hello", "nosuch")
-		r.within(5*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		r.within(5*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "nosuch is not found") {
 			t.Errorf("the saga is %+v", s)
 		}

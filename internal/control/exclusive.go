@@ -1,7 +1,6 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +33,7 @@ func (j *job) mayRun(name string, parts []service.CatalogPart) error {
 	}
 	for _, p := range parts {
 		if p.Revision != name && (p.Percent > 0 || p.Tag != "") {
-			return fmt.Errorf("%s cannot run beside %s, as the handover is %s: move all traffic to it by fairlead traffic", name, p.Revision, service.HandoverExclusive)
+			return failure(service.FailureTrafficConflict, "%s cannot run beside %s, as the handover is %s: move all traffic to it by fairlead traffic", name, p.Revision, service.HandoverExclusive)
 		}
 	}
 	return nil
@@ -57,31 +56,31 @@ func (j *job) others(name string) []string {
 	return out
 }
 
-// lost says that a host which may run something beside the named revision is
-// lost: its lease has ended, and nobody can say whether that has.
-func (j *job) lost(name string) error {
-	w := j.world()
-	for _, p := range j.snapshot().Beside(name, w) {
-		if w.Gone[p.Host] {
-			return fmt.Errorf("the exclusive handover does not go on: host %s is lost, and may still run slot %s; if it does not come back: fairlead hosts retire %s", p.Host, p.Slot, p.Host)
-		}
-	}
-	return nil
-}
-
 // giveWay stops whatever runs beside the named revision, under a hold of the
 // plan that leads to it.
 func (j *job) giveWay(ctx context.Context, r *saga.Run, name string, plan view.Route) error {
 	if len(j.others(name)) == 0 {
 		return nil
 	}
+	r.Effect(service.EffectHold, time.Now().Add(j.stopWithin(name)).UTC().Format(time.RFC3339))
+	if err := j.queueRequests(ctx, r, name, plan); err != nil {
+		return err
+	}
+	return j.stopOthers(ctx, r, name)
+}
+
+// queueRequests publishes plan with requests queued and waits for every gateway to acknowledge it.
+// It first checks that all revisions except keep can be stopped.
+func (j *job) queueRequests(ctx context.Context, r *saga.Run, keep string, plan view.Route) error {
+	if err := j.awaitAllReports(ctx, r); err != nil {
+		return err
+	}
 	if behind := j.behind(); len(behind) > 0 {
 		return fmt.Errorf("the exclusive handover does not begin while gateway %s is behind: it may still route to what has to stop", strings.Join(behind, ", "))
 	}
-	if err := j.stoppable(name); err != nil {
+	if err := j.stoppable(keep); err != nil {
 		return err
 	}
-	r.Effect(service.EffectHold, time.Now().Add(j.stopWithin(name)).UTC().Format(time.RFC3339))
 	if err := j.publish(ctx, r, service.Held(plan)); err != nil {
 		return err
 	}
@@ -92,25 +91,100 @@ func (j *job) giveWay(ctx context.Context, r *saga.Run, name string, plan view.R
 	if len(settlement.Behind) > 0 {
 		return fmt.Errorf("the exclusive handover does not go on while gateway %s is behind: it may still route to what has to stop", strings.Join(settlement.Behind, ", "))
 	}
-	return j.stopOthers(ctx, r, name)
+	return nil
 }
 
 // stoppable refuses to hold requests for the end of what cannot be told to end.
 func (j *job) stoppable(name string) error {
-	s, w := j.snapshot(), j.world()
-	for _, other := range j.others(name) {
-		rev := s.Revision(other).Value
-		rev.Slots = slices.Concat(rev.Slots, rev.Leaving)
-		if slots := rev.OnCutOff(w); len(slots) > 0 {
-			return fmt.Errorf("the exclusive handover does not begin while host %s is not heard and polls gateway %s: it runs slot %s", slots[0].Host, w.CutOff(slots[0].Host), slots[0].ID)
+	w := j.world()
+	var slots []service.Slot
+	for _, rev := range j.snapshot().Revisions {
+		slots = append(slots, rev.Value.Leaving...)
+		if rev.Value.Name != name {
+			slots = append(slots, rev.Value.Slots...)
 		}
 	}
-	for _, i := range w.Of[j.service] {
-		if i.Revision != name && i.State != service.InstanceExited && !w.Hosts[i.Host].Heard() && !w.IsRetired(i.Host) {
-			return fmt.Errorf("the exclusive handover does not begin while host %s is not heard: it may still run slot %s; if it does not come back: fairlead hosts retire %s", i.Host, i.Slot, i.Host)
+	for _, p := range j.snapshot().Beside(name, w) {
+		slots = append(slots, service.Slot{ID: p.Slot, Host: p.Host})
+	}
+	for _, s := range slots {
+		if gateway := w.CutOff(s.Host); gateway != "" {
+			return fmt.Errorf("the exclusive handover does not begin while host %s is not heard and polls gateway %s: it runs slot %s", s.Host, gateway, s.ID)
+		}
+		if !w.Hosts[s.Host].Heard() && !w.IsRetired(s.Host) {
+			return stopUnconfirmed(s.Host, s.ID)
 		}
 	}
 	return nil
+}
+
+func stopUnconfirmed(host, slot string) error {
+	return failure(service.FailureHostUnreachable,
+		"host %s is unreachable and may still run slot %s; if it is shut down permanently, "+
+			"run `fairlead hosts retire %[1]s`", host, slot)
+}
+
+// awaitAllReports gives every host time to report its processes to a new leader.
+func (j *job) awaitAllReports(ctx context.Context, r *saga.Run) error {
+	var hosts []service.Slot
+	for _, name := range j.mirror.hostNames() {
+		if !j.mirror.retired(name) {
+			hosts = append(hosts, service.Slot{Host: name})
+		}
+	}
+	return j.awaitReports(ctx, r, hosts)
+}
+
+// stopPredecessors stops the service's leaving slots and waits until no process runs outside
+// rev's slots. Every assignment of an exclusive service passes through it, so an operation cannot
+// overlap processes even when it follows one that was interrupted.
+func (j *job) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision) error {
+	if err := j.awaitAllReports(ctx, r); err != nil {
+		return err
+	}
+	for _, old := range j.snapshot().Revisions {
+		if len(old.Value.Leaving) == 0 {
+			continue
+		}
+		var err error
+		if old.Value, err = j.stopWithdrawn(ctx, r, old.Value, "replaced"); err != nil {
+			return err
+		}
+		if left := old.Value.Leaving; len(left) > 0 {
+			return stopUnconfirmed(left[0].Host, left[0].ID)
+		}
+		if _, err := j.apply(ctx, essential{}, putRevision(old)); err != nil {
+			return err
+		}
+	}
+	return j.awaitExit(ctx, r, rev)
+}
+
+// awaitExit waits for rev's predecessors to exit, and stops those that belong to no slot.
+func (j *job) awaitExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
+	limit := j.stopWithin("")
+	var left []service.Instance
+	var lastStop time.Time
+	err := j.await(ctx, r, limit, func() (bool, time.Duration, error) {
+		w := j.world()
+		if left = rev.Predecessors(w); len(left) == 0 {
+			return true, 0, nil
+		}
+		for _, p := range left {
+			if w.Gone[p.Host] {
+				return false, 0, stopUnconfirmed(p.Host, p.Slot)
+			}
+		}
+		if time.Since(lastStop) < reportWait {
+			return false, 0, nil
+		}
+		lastStop = time.Now()
+		return false, 0, j.endStrays(ctx)
+	})
+	if errors.Is(err, errDeadline) {
+		return fmt.Errorf("slot %s on host %s has not stopped within %s", left[0].Slot, left[0].Host, limit)
+	}
+	return err
 }
 
 // behind names the gateways that are.
@@ -139,7 +213,6 @@ func (j *job) stopWithin(name string) time.Duration {
 // stopOthers stops what runs beside the named revision, once no gateway may
 // route there, and waits for the end of its processes.
 func (j *job) stopOthers(ctx context.Context, r *saga.Run, name string) error {
-	limit := j.stopWithin(name)
 	for _, other := range j.others(name) {
 		if !j.snapshot().Revision(other).Exists() {
 			continue
@@ -148,25 +221,7 @@ func (j *job) stopOthers(ctx context.Context, r *saga.Run, name string) error {
 			return err
 		}
 	}
-	// What no slot asks for was stopped by nothing above.
-	var told time.Time
-	err := j.await(ctx, r, limit, func() (bool, time.Duration, error) {
-		if len(j.others(name)) == 0 {
-			return true, 0, nil
-		}
-		if err := j.lost(name); err != nil {
-			return false, 0, err
-		}
-		if time.Since(told) < reportWait {
-			return false, 0, nil
-		}
-		told = time.Now()
-		return false, 0, j.endStrays(ctx)
-	})
-	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("%s has not stopped within %s", strings.Join(j.others(name), ", "), limit)
-	}
-	return err
+	return j.stopPredecessors(ctx, r, j.snapshot().Revision(name).Value)
 }
 
 // giveBack undoes an exclusive handover by looking: where what the catalog
@@ -183,8 +238,9 @@ func (j *job) giveBack(ctx context.Context, r *saga.Run, reason string) error {
 	if lead == "" {
 		return j.putBack(ctx, reason)
 	}
-	// As long as it runs, nothing was started beside it.
-	if !j.bears(service.CatalogPart{Revision: lead, Percent: 100}) {
+	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
+	changed := !service.SamePlan(s.Routes.Value.Plan, s.CatalogRoutes())
+	if changed && !j.bears(service.CatalogPart{Revision: lead, Percent: 100}) {
 		placed, err := j.startLead(ctx, lead, reason)
 		if err != nil {
 			return err
@@ -228,48 +284,38 @@ func (j *job) startLead(ctx context.Context, lead, reason string) (service.Revis
 	return placed, j.assign(ctx, nil, placed, placed.Slots)
 }
 
-// moveAlone has slots of what cannot run beside another leave hosts that drain:
-// requests are held, the slots stop, and only when their processes have ended
-// may the rest of the saga start those that take their place.
-func (j *job) moveAlone(ctx context.Context, r *saga.Run, placed service.Doc[service.Revision], n int) error {
-	rev := placed.Value
-	leaves := rev.OnDraining(j.world())
-	check := rev
-	check.Slots = rev.Staying(j.world())
-	if err := j.prepare(ctx, r, check); err != nil {
+// swapSlots queues requests, then records next, in which new slots replace running ones.
+// Assigning the new slots stops the old ones first.
+func (j *job) swapSlots(ctx context.Context, r *saga.Run, next service.Doc[service.Revision], staged ...any) error {
+	if err := j.prepare(ctx, r, next.Value); err != nil {
 		return err
 	}
-	behind := j.behind()
-	if len(behind) > 0 {
-		return fmt.Errorf("%s does not move while gateway %s is behind: it may still route to what has to stop", rev.Name, strings.Join(behind, ", "))
-	}
-	if err := j.publish(ctx, r, service.Held(j.snapshot().CatalogRoutes())); err != nil {
+	if err := j.queueRequests(ctx, r, "", j.snapshot().CatalogRoutes()); err != nil {
 		return err
 	}
-	if settlement, err := j.settle(ctx, r); err != nil || len(settlement.Behind) > 0 {
-		return cmp.Or(err, fmt.Errorf("%s does not move while gateway %s is behind: it may still route to what has to stop", rev.Name, strings.Join(settlement.Behind, ", ")))
-	}
-	placed.Value = rev.Shed(n, j.world())
-	r.Stage(putRevision(placed))
-	if err := r.Checkpoint(ctx); err != nil {
-		return err
-	}
-	if _, err := j.stopWithdrawn(ctx, r, placed.Value, "it moves to another host"); err != nil {
-		return err
-	}
-	limit := rev.Template.DrainTime() + commandWait
-	err := j.await(ctx, r, limit, func() (bool, time.Duration, error) { return !runsIn(rev, leaves, j.world()), 0, nil })
-	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("what runs on host %s has not stopped within %s", leaves[0].Host, limit)
-	}
-	return err
+	r.Stage(append(staged, putRevision(next))...)
+	return r.Checkpoint(ctx)
 }
 
-// runsIn says that a process of the revision runs in one of the slots.
-func runsIn(rev service.Revision, slots []service.Slot, w *service.World) bool {
-	return slices.ContainsFunc(slots, func(s service.Slot) bool {
-		return slices.ContainsFunc(rev.Processes(s.ID, w), func(i service.Instance) bool { return !ended(i) })
-	})
+// restartExclusive stops all processes of the revision, then starts new ones on the same hosts.
+// The restart generation is recorded with the new slots, so repair completes an interrupted restart.
+func (j *job) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], round int32) error {
+	if rev.Value.Round < round {
+		catalog := j.snapshot().Catalog
+		rev.Value = rev.Value.ReplaceSlots()
+		rev.Value.Round, catalog.Value.Round = round, round
+		if err := j.swapSlots(ctx, r, rev, putCatalog(catalog)); err != nil {
+			return err
+		}
+	}
+	next := rev.Value
+	if err := j.assign(ctx, r, next, next.Slots); err != nil {
+		return err
+	}
+	if err := j.awaitReady(ctx, r, next.Slots, j.judged(next, round, true), next.Template.ReadyDeadline()); err != nil {
+		return err
+	}
+	return j.endHold(ctx, r)
 }
 
 // endHold publishes the catalog's routes again where this run holds requests.

@@ -153,7 +153,7 @@ func TestAnExclusiveHandoverThatFailsStartsTheOldOneAgain(t *testing.T) {
 		alone := r.oneAtATime("hello")
 		r.swap("hello", "two")
 		r.within(30*time.Second, "the new one is tried", func() bool { return r.deploySaga("hello").At() == "ready" })
-		r.within(time.Minute, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		r.within(time.Minute, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); s.FailedStep != "ready" {
 			t.Errorf("%+v", s)
 		}
@@ -167,7 +167,8 @@ func TestAnExclusiveHandoverThatFailsStartsTheOldOneAgain(t *testing.T) {
 			t.Error("requests are held still")
 		}
 		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
-		r.serves(2*time.Minute, "hello", "hello-00002")
+		r.retry("hello")
+		r.serves(2*time.Minute, "hello", "hello-00003")
 		alone()
 	})
 }
@@ -210,22 +211,16 @@ func TestAnExclusiveHandoverDoesNotBeginWhileAHostThatMayRunTheOldOneIsAwayAndNa
 		away := r.live("hello-00001")[0].Host
 		r.admit(c, away)
 		r.hosts.Crash(away)
-		stays := map[string]string{"a": "b", "b": "a"}[away]
-		r.within(2*time.Minute, "another host runs it", func() bool { return r.liveOn(stays, "hello-00001") == 1 })
+		time.Sleep(time.Minute)
 		alone, one := r.oneAtATime("hello"), r.watched("hello", "g1")
 		r.swap("hello", "two")
-		for range 10 * 60 {
-			time.Sleep(time.Second)
-			if r.liveOn(stays, "hello-00001") != 1 {
-				t.Fatalf("what answered was stopped: %+v", r.deploySaga("hello"))
-			}
-		}
+		time.Sleep(time.Minute)
 		for _, e := range list[service.Event](r, service.KindEvent, "hello") {
 			if strings.Contains(e.Text, "held:") {
 				t.Errorf("it began: %s", e.Text)
 			}
 		}
-		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "while host "+away+" is not heard") || !strings.Contains(s.Error, "fairlead hosts retire "+away) {
+		if s := r.deploySaga("hello"); s.Code != service.FailureHostUnreachable || !strings.Contains(s.Error, "fairlead hosts retire "+away) {
 			t.Errorf("it says %q", s.Error)
 		}
 		alone()

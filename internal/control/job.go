@@ -94,6 +94,9 @@ func (j *job) drive(ctx context.Context, s *service.Snapshot, work service.Work)
 		return ctx.Err()
 	}
 	j.c.metrics.sagas.WithLabelValues(end.Kind, string(end.State)).Inc()
+	if end.Code != "" && (end.State == saga.Waiting || end.State == saga.Failed) {
+		j.c.metrics.failures.WithLabelValues(end.Kind, string(end.Code)).Inc()
+	}
 	return err
 }
 

@@ -149,6 +149,7 @@ func TestWhatCannotRunBesideAnotherLeavesAHostUnderAHoldAndStopsFirst(t *testing
 		r.hosts.Leave(at)
 		r.within(20*time.Second, "it is let go", func() bool { return r.released(at) == "release empty" })
 		r.serves(10*time.Second, "solo", "solo-00001")
+		r.within(10*time.Second, "requests are released", func() bool { return !r.held("solo", "g1") })
 		stop()
 		if n := r.said("solo", "repair", ""); n > 0 {
 			t.Errorf("a later pass had to end the hold: %d repairs", n)

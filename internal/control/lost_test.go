@@ -18,7 +18,7 @@ func (r *rig) held(name, gateway string) bool {
 }
 
 // The old one was told to end, and its host is lost before it has.
-func TestAnExclusiveHandoverWhoseHostIsLostGoesBackAsSoonAsItsLeaseHasEnded(t *testing.T) {
+func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 25 * time.Second}
@@ -36,11 +36,11 @@ func TestAnExclusiveHandoverWhoseHostIsLostGoesBackAsSoonAsItsLeaseHasEnded(t *t
 			t.Errorf("held since %s until %s: %v", routes.At, until, err)
 		}
 		r.hosts.Lose(at)
-		r.within(45*time.Second, "the old one answers again", func() bool { return !r.held("hello", "g1") && r.answered("hello", "g1") })
+		r.within(45*time.Second, "the handover fails", func() bool { return r.deploySaga("hello").Code == service.FailureHostUnreachable })
 		if took := time.Since(held); took < 29*time.Second {
 			t.Errorf("its host was given up after %s", took)
 		}
-		if s := r.deploySaga("hello"); s.State != saga.Waiting || !strings.Contains(s.Error, "host "+at+" is lost") || !strings.Contains(s.Error, "fairlead hosts retire "+at) {
+		if s := r.deploySaga("hello"); s.State != saga.Compensating || len(r.hosts.Running()) > 0 || !strings.Contains(s.Error, "fairlead hosts retire "+at) {
 			t.Errorf("%s: %s", s.State, s.Error)
 		}
 		if err := c.RetireHost(r.t.Context(), at); err != nil {
@@ -85,7 +85,7 @@ func TestAnExclusiveHandoverIsUndoneAtOnceWhenTheLostHostOfTheNewOneIsRetired(t 
 
 func TestTheTimeOfTheNextAttemptThatIsShownIsTrueAfterARestart(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		neverTwo(r)
+		r.breakRelease("two", hostError)
 		a := r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")

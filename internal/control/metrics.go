@@ -17,6 +17,9 @@ type metrics struct {
 	leads    prometheus.Gauge
 	sagas    *prometheus.CounterVec
 	repairs  *prometheus.CounterVec
+
+	failures       *prometheus.CounterVec
+	failedReleases prometheus.Gauge
 }
 
 func newMetrics(r *prometheus.Registry) *metrics {
@@ -39,15 +42,20 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		leads:    gauge("leading", "1 while this control leads."),
 		sagas:    counter("saga_attempts_total", "Attempts by the state that they ended in.", "kind", "state"),
 		repairs:  counter("repairs_total", "Differences between records and world that were repaired.", "what"),
+
+		failures:       counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
+		failedReleases: gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 	}
 	if r != nil {
 		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needs, m.withheld, m.leads, m.sagas, m.repairs)
+		r.MustRegister(m.failures, m.failedReleases)
 	}
 	return m
 }
 
 func (m *metrics) leading(yes bool) {
 	m.leads.Set(0)
+	m.failedReleases.Set(0)
 	if yes {
 		m.leads.Set(1)
 	}

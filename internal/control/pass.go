@@ -35,6 +35,7 @@ func (t *term) reconcile(ctx context.Context) {
 			t.pass(ctx, t.everything())
 			t.settled()
 			t.report()
+			t.countFailedReleases()
 		case <-ctx.Done():
 			return
 		}
@@ -189,6 +190,16 @@ func (t *term) report() {
 		}
 	}
 	t.c.metrics.failing(failures, len(t.needs))
+}
+
+func (t *term) countFailedReleases() {
+	n := 0
+	for _, s := range t.mirror.all() {
+		if _, failed := s.FailedRelease(); failed {
+			n++
+		}
+	}
+	t.c.metrics.failedReleases.Set(float64(n))
 }
 
 // forget drops what is known of services, revisions and sagas that are gone.

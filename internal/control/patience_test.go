@@ -108,14 +108,12 @@ func TestALaterIntentEndsAnAttemptThatWaitsForAHostsAnswer(t *testing.T) {
 	})
 }
 
-func TestAScaleDuringTheBackOffOfABrokenReleaseDoesNotTryItAgain(t *testing.T) {
+func TestDeploy_ScaleDoesNotShortenTheBackoff(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
-			return hosttest.Behaviour{NeverListens: runs(a, "two")}
-		})
+		r.breakRelease("two", hostError)
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 5*time.Second
 		})
@@ -140,7 +138,7 @@ func TestAScaleDuringTheBackOffOfABrokenReleaseDoesNotTryItAgain(t *testing.T) {
 			t.Errorf("its back-off is %s: the scale began it anew", wait)
 		}
 		again := r.deploySaga("hello").Attempt
-		r.write("hello", func(d *service.Desired) { d.Asked = 0 })
+		r.retry("hello")
 		r.within(5*time.Second, "it is tried again at once", func() bool { return r.deploySaga("hello").Attempt == again+1 })
 	})
 }

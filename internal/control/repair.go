@@ -38,7 +38,7 @@ func (j *job) repairSlots(ctx context.Context, work service.Work) error {
 	}
 	rev := j.snapshot().Revision(work.Revision).Value
 	lost := rev.Lost(j.world())
-	if err := j.assign(ctx, nil, rev, lost); err != nil {
+	if err := j.reassign(ctx, rev, lost, work.Reason); err != nil {
 		return err
 	}
 	j.c.metrics.repairs.WithLabelValues("slots").Add(float64(len(lost)))
@@ -50,6 +50,19 @@ func (j *job) repairSlots(ctx context.Context, work service.Work) error {
 		return !slices.ContainsFunc(lost, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
 	})
 	return other(err, errDeadline)
+}
+
+// reassign starts lost slots again. If another revision of an exclusive service is running, as
+// after a store restore, this takes a full handover.
+func (j *job) reassign(ctx context.Context, rev service.Revision, lost []service.Slot, reason string) error {
+	if !j.exclusive(rev.Name) || len(j.snapshot().Beside(rev.Name, j.world())) == 0 {
+		return j.assign(ctx, nil, rev, lost)
+	}
+	if err := j.stoppable(rev.Name); err != nil {
+		return err
+	}
+	_, err := j.startLead(ctx, rev.Name, reason)
+	return err
 }
 
 // rewarm places slots of the warm revision elsewhere whose host is gone or

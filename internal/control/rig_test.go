@@ -188,6 +188,7 @@ func (r *rig) write(name string, edit func(d *service.Desired)) service.Desired 
 		d.Deleted = false
 	}
 	d.Generation++
+	d.Asked = 0
 	edit(&d)
 	r.put(store.Key{Kind: service.KindDesired, Name: name}, doc.Version, d)
 	return d

@@ -51,7 +51,8 @@ func (j *job) place(ctx context.Context, r *saga.Run) error {
 		next := service.Doc[service.Revision]{Value: placed, Version: rev.Version}
 		switch {
 		case rev.Value.Exclusive() && len(rev.Value.OnDraining(w)) > 0:
-			if err := j.moveAlone(ctx, r, next, n); err != nil {
+			next.Value = placed.Shed(n, w)
+			if err := j.swapSlots(ctx, r, next); err != nil {
 				return err
 			}
 		case !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving):
@@ -161,7 +162,7 @@ func (j *job) stopSurplus(ctx context.Context, r *saga.Run) error {
 
 // restart replaces every process of the serving revisions, slot by slot, the worst
 // by their verdicts first: the new one is live before the old is withdrawn. A slot that the spreading rule
-// would place on another host is placed there.
+// would place on another host is placed there. Exclusive revisions use restartExclusive instead.
 func (j *job) restart() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkRestart, Version: 1,
@@ -181,6 +182,13 @@ func (j *job) replace(ctx context.Context, r *saga.Run) error {
 	s := j.snapshot()
 	round, n := s.Desired.Value.Round, 0
 	for _, rev := range s.Serving() {
+		if rev.Value.Exclusive() {
+			if err := j.restartExclusive(ctx, r, rev, round); err != nil {
+				return err
+			}
+			n += len(rev.Value.Slots)
+			continue
+		}
 		if err := j.spreadOut(ctx, r, rev.Value.Name, round); err != nil {
 			return fmt.Errorf("%s was not spread over the hosts: %w", rev.Value.Name, err)
 		}

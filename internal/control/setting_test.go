@@ -59,9 +59,9 @@ func TestWhatIsAskedBesideAReleaseComesWithItAndIsGoneWithIt(t *testing.T) {
 			begin(r)
 			stop := r.watched("hello", "g1")
 			r.edit("hello", "broken", document)
-			r.within(time.Minute, "it waits for its next attempt", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+			r.within(time.Minute, "the release fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 			time.Sleep(20 * time.Second)
-			untouched(r, "in the back-off")
+			untouched(r, "after the failure")
 			if err := r.abort("hello"); err != nil {
 				t.Fatal(err)
 			}
@@ -77,7 +77,7 @@ func TestWhatIsAskedBesideAReleaseComesWithItAndIsGoneWithIt(t *testing.T) {
 		inRegion(t, 1, func(r *rig) {
 			begin(r)
 			r.edit("hello", "broken", document)
-			r.within(time.Minute, "it waits for its next attempt", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+			r.within(time.Minute, "the release fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 			if _, err := r.rollback("hello", ""); err != nil {
 				t.Fatal(err)
 			}
@@ -91,7 +91,7 @@ func TestWhatIsAskedBesideAReleaseComesWithItAndIsGoneWithIt(t *testing.T) {
 		inRegion(t, 1, func(r *rig) {
 			begin(r)
 			r.edit("hello", "broken", document)
-			r.within(time.Minute, "it waits for its next attempt", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+			r.within(time.Minute, "the release fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 			r.traffic("hello", service.Target{Revision: "hello-00001", Percent: 100})
 			r.verb("hello", func(d service.Desired) (service.Desired, error) { return d.Scale(2, service.Author{}) })
 			r.within(20*time.Second, "it is so for what serves", func() bool {

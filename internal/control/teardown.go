@@ -100,12 +100,15 @@ func (j *job) stopForGood(ctx context.Context, r *saga.Run, name, reason string)
 	if err != nil {
 		return err
 	}
-	rev.Value = j.withoutGone(left)
+	rev.Value = left
+	if r != nil && r.Record.Kind == service.WorkDelete { // a handover needs the stop confirmed
+		rev.Value = j.withoutGone(left)
+	}
 	if _, err := j.apply(ctx, putRevision(rev)); err != nil {
 		return err
 	}
 	if len(rev.Value.Leaving) > 0 {
-		return fmt.Errorf("host %s is away and may still run slot %s", rev.Value.Leaving[0].Host, rev.Value.Leaving[0].ID)
+		return stopUnconfirmed(rev.Value.Leaving[0].Host, rev.Value.Leaving[0].ID)
 	}
 	return nil
 }

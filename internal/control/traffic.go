@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -20,7 +21,8 @@ func (j *job) traffic() saga.Definition {
 			{Name: "publish", Do: j.publishTraffic, Stands: j.trafficStands, Undo: j.restoreTraffic},
 			{Name: "record", Do: j.recordTraffic, NoUndo: "it is one commit"},
 		},
-		Upgrade: upgradeTraffic,
+		Upgrade:  upgradeTraffic,
+		Terminal: service.IsReleaseFailure,
 	}
 }
 
@@ -99,6 +101,9 @@ func (j *job) startAgain(ctx context.Context, r *saga.Run, name string) error {
 		return err
 	}
 	if err := j.prepare(ctx, r, placed); err != nil {
+		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
+			return errors.Join(err, r.Checkpoint(ctx)) // the failure needs a record to end in
+		}
 		return err
 	}
 	if j.exclusive(name) {
@@ -123,7 +128,7 @@ func (j *job) startAgain(ctx context.Context, r *saga.Run, name string) error {
 	if err := j.assign(ctx, r, placed, placed.Slots); err != nil {
 		return err
 	}
-	return j.awaitReady(ctx, r, placed.Slots, j.judged(placed, 0, true), placed.Template.ReadyDeadline())
+	return j.awaitReady(ctx, r, placed.Slots, j.judged(placed, 0, true).failOnCrashLoop(), placed.Template.ReadyDeadline())
 }
 
 func (j *job) capacityStands(context.Context, *saga.Run) (bool, error) {
@@ -157,7 +162,7 @@ func (j *job) trafficStands(_ context.Context, _ *saga.Run) (bool, error) {
 
 func (j *job) restoreTraffic(ctx context.Context, r *saga.Run) error {
 	const reason = "the change of traffic failed"
-	if j.exclusive(service.Lead(j.snapshot().Catalog.Value.Traffic)) {
+	if r.Record.Effects[service.EffectHold] != "" || j.exclusive(service.Lead(j.snapshot().Catalog.Value.Traffic)) {
 		return j.giveBack(ctx, r, reason)
 	}
 	return j.putBack(ctx, reason)

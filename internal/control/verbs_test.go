@@ -190,8 +190,8 @@ func TestARevisionThatCannotBeStartedAgainGetsNoTraffic(t *testing.T) {
 		if _, err := r.rollback("hello", ""); err != nil {
 			t.Fatal(err)
 		}
-		r.within(2*time.Minute, "the attempt failed", func() bool { return r.saga("hello", service.WorkTraffic).State == saga.Waiting })
-		if s := r.saga("hello", service.WorkTraffic); s.FailedStep != "capacity" || !strings.Contains(s.Error, "no traffic is moved to hello-00001") || s.RetryAt.IsZero() {
+		r.within(2*time.Minute, "the attempt failed", func() bool { return r.saga("hello", service.WorkTraffic).State == saga.Failed })
+		if s := r.saga("hello", service.WorkTraffic); s.FailedStep != "capacity" || !strings.Contains(s.Error, "no traffic is moved to hello-00001") || s.Code != service.FailureNotReady {
 			t.Errorf("the saga does not say why: %+v", s)
 		}
 		if why := r.disagreement("hello"); why != "" || service.Lead(r.catalog("hello").Traffic) != "hello-00002" {
@@ -273,7 +273,7 @@ func TestAbortEndsADeployAtItsNextWaitAndItIsNotTriedAgain(t *testing.T) {
 
 func TestAbortOfADeployInBackOffEndsItsRetries(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		neverTwo(r)
+		r.breakRelease("two", hostError)
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 5*time.Second })
 		r.within(20*time.Second, "it is in its back-off", func() bool { return r.deploySaga("hello").State == saga.Waiting })
@@ -324,9 +324,7 @@ func TestARollbackDuringTheBackOffWinsAndADeployAfterItEndsAtZeroAndSaysSo(t *te
 			r.deploy("hello", release)
 			r.serves(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
 		}
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
-			return hosttest.Behaviour{NeverListens: runs(a, "three")}
-		})
+		r.breakRelease("three", hostError)
 		r.deploy("hello", "three")
 		r.within(2*time.Minute, "it is in its back-off", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		stop := r.watched("hello", "g1")

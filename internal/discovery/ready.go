@@ -20,18 +20,18 @@ type Readiness struct {
 func (p *Plane) Readiness(service, instance string) Readiness {
 	t := p.current()
 	if t == nil {
-		return Readiness{Why: "the discovery plane has only begun, and says nothing of any instance yet"}
+		return Readiness{Unseen: true, Why: "the discovery plane has only begun, and says nothing of any instance yet"}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	row, known := t.reg.Get(instance)
 	if !known || row.Service != service {
-		return Readiness{Why: "the discovery plane does not know it yet"}
+		return Readiness{Unseen: true, Why: "the discovery plane does not know it yet"}
 	}
 	s, is := t.eval.Standing(row.Handle)
 	switch {
 	case !is:
-		return Readiness{Why: "the discovery plane has not looked at it yet"}
+		return Readiness{Unseen: true, Why: "the discovery plane has not looked at it yet"}
 	case s.Verdict.In() && s.Rule != eligibility.Starting:
 		return Readiness{Ready: true, Before: s.EverReady, Unseen: s.Verdict == view.Unknown}
 	}

@@ -73,6 +73,9 @@ func (e *explainer) unheard() (out []string) {
 
 func (e *explainer) desiredAndCatalog() string {
 	d, c := e.s.Desired.Value, e.s.Catalog.Value
+	if r, failed := e.s.FailedRelease(); failed {
+		return fmt.Sprintf("generation %d was not rolled out because the release failed (%s)", r.Generation, r.Code)
+	}
 	if !e.s.Desired.Exists() || c.ObservedGeneration >= d.Generation {
 		return ""
 	}

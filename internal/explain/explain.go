@@ -138,6 +138,7 @@ func (e *explainer) summary() string {
 	c.Service = e.s.Service
 	serving := c.Serving()
 	r, busy := e.current()
+	failed, blocked := e.s.FailedRelease()
 	switch {
 	case len(e.needs) > 0:
 		return "it needs an operator: " + e.needs[0]
@@ -155,6 +156,8 @@ func (e *explainer) summary() string {
 		return fmt.Sprintf("%s failed at %s and is being undone; %s by the catalog", name(r), r.FailedStep, serving)
 	case busy:
 		return fmt.Sprintf("%s is at %s; %s", name(r), at(r), serving)
+	case blocked:
+		return fmt.Sprintf("%s failed (%s) and is not retried; %s", name(failed), failed.Code, serving)
 	case len(e.behind()) > 0:
 		return serving + "; behind: " + strings.Join(e.behind(), ", ")
 	case len(e.differing()) > 0:

@@ -68,6 +68,7 @@ func TestAServiceThatOnlyAGatewayRemembersIsExplained(t *testing.T) {
 	f := facts()
 	f.Snapshot = &service.Snapshot{Service: "shop"}
 	f.World.Gateways[0].State.Refused = map[string]string{"shop": view.ReasonOrphaned + "absent without a tombstone"}
+	f.World.Gateways[0].State.Orphaned = []string{"shop"}
 	r := Explain(f)
 	if r.Summary != "this store does not know it, and gateway gw-1 serves it" {
 		t.Errorf("summary: %s", r.Summary)

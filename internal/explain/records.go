@@ -72,6 +72,9 @@ func wanted(d service.Desired) string {
 // sagas tells of what is in flight, else of the newest that ended.
 func (e *explainer) sagas() []string {
 	var out []string
+	if r, failed := e.s.FailedRelease(); failed {
+		out = e.saga(r)
+	}
 	for _, r := range e.open {
 		out = append(out, e.saga(r)...)
 	}
@@ -125,6 +128,8 @@ func (e *explainer) state(r saga.Record) string {
 	switch {
 	case r.Held != "":
 		return r.Held
+	case r.State == saga.Failed:
+		return fmt.Sprintf("failed at step %s (%s)", r.FailedStep, r.Code)
 	case r.State == saga.Waiting:
 		return fmt.Sprintf("it failed at %s (%s) and is tried again at %s", r.FailedStep, r.Error, e.clock(r.RetryAt))
 	case r.State == saga.Compensating && r.Effects["undo"] != "":

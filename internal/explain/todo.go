@@ -52,6 +52,9 @@ func (e *explainer) perhaps() []string {
 	case busy && r.State == saga.Waiting:
 		out = append(out, "it is tried again by itself; to end it: fairlead abort "+name)
 	}
+	if _, failed := e.s.FailedRelease(); failed {
+		out = append(out, service.FailedReleaseHint(name))
+	}
 	if busy && r.FailedStep == "ready" {
 		out = append(out, "see what it says: fairlead logs "+name)
 	}

@@ -213,6 +213,7 @@ func (g *Gateway) helloLocked() service.GatewayState {
 		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.runs),
 		Poll: g.name + ":7000", Public: g.name + ":8080",
 		Connected: true, Epoch: g.held.Epoch(), Refused: g.held.Objections(), Polled: g.polled,
+		Orphaned: g.held.Orphaned(),
 	}
 	if t := g.held.Told(); t != nil {
 		s.Serves, s.ServesDigest = t.Version, t.Digest.String()

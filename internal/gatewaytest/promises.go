@@ -253,7 +253,7 @@ func emptied(s *suite) {
 	c.Offer(empty)
 	s.settled(c, "g", empty.Version)
 	s.routes(g, "a", "a-1")
-	if st := c.States()[0]; !strings.HasPrefix(st.Refused["a"], view.ReasonOrphaned) {
+	if st := c.States()[0]; len(st.Orphaned) != 1 || st.Orphaned[0] != "a" {
 		s.Errorf("the orphan is not said: %+v", st)
 	}
 	named := l.table(2, "a", "a-1", "b", "b-1")

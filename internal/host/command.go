@@ -55,7 +55,10 @@ func (h *Host) obey(ctx context.Context, c *pb.HostCommand) error {
 		return h.assign(assignmentOf(c.GetAssign()))
 	case c.GetStop() != nil:
 		s := c.GetStop()
-		return h.stop(service.Stop{Slot: s.GetSlot(), Minted: s.GetMinted(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason()})
+		return h.stop(service.Stop{
+			Slot: s.GetSlot(), Minted: s.GetMinted(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
+			KeepLogs: s.GetKeepLogs(),
+		})
 	case c.GetRelease() != nil:
 		h.release(service.Release{Empty: c.GetRelease().GetEmpty(), Reason: c.GetRelease().GetReason()})
 		return nil

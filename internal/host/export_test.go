@@ -205,3 +205,7 @@ func StartOf(pid int) uint64 {
 	p, _ := readProc(pid)
 	return p.start
 }
+
+func (h *Host) Logs(o *pb.LogOrder) ([]*pb.LogLine, error) {
+	return h.newLines(o, map[string]*reader{})
+}

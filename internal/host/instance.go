@@ -48,6 +48,7 @@ type instance struct {
 	deaf        bool           // it no longer listens, and is to be replaced
 	kin         map[int]uint64 // :: pid → start of its descendants; replaced, never changed
 	held        *ownSocket
+	hostError   bool // the host, rather than the release, caused the launch to fail
 	wasLive     bool
 	retiring    bool
 	retired     uint64          // in which order it was withdrawn; 0 is not yet

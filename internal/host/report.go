@@ -89,7 +89,7 @@ func reportOf(in *instance) *pb.InstanceReport {
 	r := &pb.InstanceReport{
 		Id: in.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted, State: string(in.state),
 		Pid: int32(in.rec.Pid), Restarts: int32(in.rec.Restarts), Round: a.Round,
-		Detail: in.detail, ExitStatus: in.status, Adopted: in.adopted,
+		Detail: in.detail, ExitStatus: in.status, Adopted: in.adopted, HostError: in.hostError,
 	}
 	r.Word = wire.WordProto(in.word)
 	if in.before != "" {

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -104,7 +106,11 @@ func (l *logOrders) answer(ctx context.Context, o *pb.LogOrder) error {
 func (h *Host) newLines(o *pb.LogOrder, readers map[string]*reader) ([]*pb.LogLine, error) {
 	first := len(readers) == 0
 	var out []*pb.LogLine
-	for _, in := range h.meant(o) {
+	sources, err := h.logSources(o)
+	if err != nil {
+		return nil, err
+	}
+	for _, in := range sources {
 		r := readers[in.rec.ID]
 		if r == nil {
 			r = &reader{in: in}
@@ -126,18 +132,32 @@ func (h *Host) newLines(o *pb.LogOrder, readers map[string]*reader) ([]*pb.LogLi
 	return out, nil
 }
 
-// meant are the instances of an order, oldest first.
-func (h *Host) meant(o *pb.LogOrder) []*instance {
+// logSources returns the current and retained instances that match the request, oldest first.
+func (h *Host) logSources(o *pb.LogOrder) ([]*instance, error) {
 	h.mu.Lock()
-	defer h.mu.Unlock()
+	all := maps.Clone(h.instances)
+	h.mu.Unlock()
+	if len(o.GetRetained()) > 0 {
+		retained, err := h.retainedLogs().list()
+		if err != nil {
+			return nil, fmt.Errorf("cannot list retained logs: %w", err)
+		}
+		for _, in := range retained {
+			if slices.Contains(o.GetRetained(), in.rec.Assignment.Minted) {
+				all[in.rec.ID] = in
+			}
+		}
+	}
 	var out []*instance
-	for _, in := range h.instances {
-		if in.rec.Assignment.Service == o.GetService() && (o.GetInstance() == "" || o.GetInstance() == in.rec.ID) {
+	for id, in := range all {
+		a := in.rec.Assignment
+		if a.Service == o.GetService() && (o.GetInstance() == "" || o.GetInstance() == id) &&
+			(o.GetRevision() == "" || o.GetRevision() == a.Revision) {
 			out = append(out, in)
 		}
 	}
 	sortByID(out)
-	return out
+	return out, nil
 }
 
 func (r *reader) begin(o *pb.LogOrder) ([]*pb.LogLine, error) {

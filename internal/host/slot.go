@@ -71,16 +71,14 @@ func (s *slot) nextLocked(closing bool, now time.Time) deed {
 		return s.emptyLocked(closing)
 	}
 	var current, old *instance
-	running, others := 0, 0
+	running := 0
+	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
 	for _, in := range s.instances {
 		if !in.runs() {
 			continue
 		}
 		running++
 		other := !sameLife(in.rec.Assignment, s.rec.Assignment)
-		if other {
-			others++
-		}
 		switch {
 		case in.retiring:
 		case other:
@@ -94,7 +92,9 @@ func (s *slot) nextLocked(closing bool, now time.Time) deed {
 	switch {
 	case current != nil && current.deaf:
 		return deed{retire: current, drain: drainOf(current), why: current.detail}
-	case current == nil && others > 0 && s.rec.Assignment.Template.Handover == service.HandoverExclusive:
+	case exclusive && old != nil:
+		return deed{retire: old, drain: drainOf(old), why: "replaced"}
+	case exclusive && current == nil && running > 0:
 		return deed{} // until they have ended
 	case current == nil && running < 2:
 		if wait := s.notBefore.Sub(now); wait > 0 {
@@ -204,6 +204,14 @@ func (h *Host) pause(s *slot, d time.Duration) bool {
 
 // forget drops an ended instance and all that is kept of it.
 func (h *Host) forget(s *slot, in *instance) {
+	h.mu.Lock()
+	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs
+	h.mu.Unlock()
+	if keepLogs {
+		if err := h.retainedLogs().add(in); err != nil {
+			h.log.Warn("cannot retain the logs of a failed instance", "instance", in.rec.ID, "error", err)
+		}
+	}
 	h.mu.Lock()
 	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == in })
 	delete(h.instances, in.rec.ID)

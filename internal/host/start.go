@@ -5,8 +5,10 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"syscall"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/service"
 )
 
@@ -35,6 +37,8 @@ func (h *Host) start(s *slot) {
 	if err != nil {
 		h.log.Error("cannot start an instance", "slot", s.id(), "error", err)
 		in.state, in.detail = service.InstanceExited, err.Error()
+		in.hostError = !errors.Is(err, fault.Invalid) ||
+			errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.ENOMEM)
 		close(in.gone)
 		h.endLocked(in)
 		s.endedLocked(in, 0, h.cfg.Timing)

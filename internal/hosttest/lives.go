@@ -46,6 +46,22 @@ func exclusiveLifeWaits(t *testing.T, f *fixture) {
 	})
 }
 
+func exclusiveReplacement(t *testing.T, f *fixture) {
+	a := f.assignment(Serves, "hello-00001.0")
+	a.Template.Handover = service.HandoverExclusive
+	f.assign(t, a)
+	f.awaitLive(t, a.Slot)
+	a.Round, a.Dwell = 1, time.Hour
+	f.assign(t, a)
+	f.await(t, a.Slot, "live replacement", func(list []service.Instance) bool {
+		run := slices.DeleteFunc(list, func(i service.Instance) bool { return i.State == service.InstanceExited })
+		if len(run) > 1 {
+			t.Fatalf("old and new processes overlap: %+v", run)
+		}
+		return len(run) == 1 && run[0].Round == 1 && run[0].State == service.InstanceLive
+	})
+}
+
 func anotherLifeSpared(t *testing.T, f *fixture) {
 	a := of("new", f.assignment(Serves, "hello-00001.0"))
 	f.assign(t, a)

@@ -30,6 +30,8 @@ type Behaviour struct {
 	ExitAfter time.Duration
 	// ExitStatus shown then; empty means "exit status 1".
 	ExitStatus string
+	// HostError reports each exit as a launch that failed because of the host.
+	HostError bool
 	// NeverListens keeps it starting for ever.
 	NeverListens bool
 	// WrongPort makes it listen on this port instead of its own; zero means its own.

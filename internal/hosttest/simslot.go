@@ -81,17 +81,15 @@ func (s *Sim) pumpLocked(h *simHost, sl *simSlot) {
 		return
 	}
 	var current, old *simProc
-	alive, others := 0, 0
+	alive := 0
+	exclusive := sl.assignment.Template.Handover == service.HandoverExclusive
 	for _, p := range slices.Clone(sl.procs) {
 		other := !view.SameLife(p.inst.Minted, sl.assignment.Minted)
-		if other && p.runs() {
-			others++
-		}
 		switch {
 		case !p.runs():
 			continue
 		case p.retiring:
-		case other:
+		case other, exclusive && p.inst.Round != sl.assignment.Round:
 			s.retireLocked(h, sl, p, drainOf(p.template))
 		case p.inst.Round == sl.assignment.Round:
 			current = p
@@ -100,7 +98,7 @@ func (s *Sim) pumpLocked(h *simHost, sl *simSlot) {
 		}
 		alive++
 	}
-	if current == nil && others > 0 && sl.assignment.Template.Handover == service.HandoverExclusive {
+	if exclusive && current == nil && alive > 0 {
 		return
 	}
 	if current == nil && alive < 2 && sl.pending == nil {
@@ -207,6 +205,7 @@ func (s *Sim) later(h *simHost, sl *simSlot, p *simProc, d time.Duration, f func
 // exitLocked ends a process and, where one is still wanted, has the next one follow.
 func (s *Sim) exitLocked(h *simHost, sl *simSlot, p *simProc, status string) {
 	p.inst.State, p.inst.ExitStatus, p.inst.Detail = service.InstanceExited, status, status
+	p.inst.HostError = p.does.HostError
 	for _, t := range p.timers {
 		t.Stop()
 	}

@@ -65,6 +65,7 @@ func Run(t *testing.T, open func(t *testing.T) World) {
 		{"AProgramThatNeverListensIsNotLive", neverListens},
 		{"AProgramOnAnotherPortIsToldSo", wrongPort},
 		{"AHigherRoundReplacesTheProcessOnceTheNewOneIsLive", higherRound},
+		{"ExclusiveReplacementStopsTheOldProcessFirst", exclusiveReplacement},
 		{"ALowerRoundChangesNothing", lowerRound},
 		{"AnAssignmentOfAnotherLifeOfASlotsNameReplacesTheProcessAtOnce", anotherLifeReplaces},
 		{"WhatCannotRunBesideAnotherWaitsForTheEndOfAnEarlierLife", exclusiveLifeWaits},

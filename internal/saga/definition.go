@@ -20,6 +20,9 @@ type Definition struct {
 	// it ends in (Waiting, Superseded or Failed). A saga that is done stages
 	// it with its last step. Nil stages nothing.
 	Ending func(r *Run, s State)
+	// Terminal reports whether a failure with this code ends the saga instead of being retried.
+	// If it is nil, every failure is retried.
+	Terminal func(Code) bool
 	// Upgrade maps a record of an older version. Nil parks such records.
 	Upgrade func(Record) (Record, error)
 }
@@ -60,8 +63,15 @@ var (
 	ErrAborted = errors.New("aborted")
 )
 
+// Code identifies the cause of a failed attempt. The saga's owner defines the values.
+type Code string
+
+// CodePlatformError is recorded for an error that has no code of its own.
+const CodePlatformError Code = "PlatformError"
+
 // Failure is a step's error with what a person needs to see beside it.
 type Failure struct {
+	Code      Code
 	Reason    string
 	LastLines []string
 }

@@ -153,7 +153,7 @@ func (r *Run) complete(e *Engine) {
 		return
 	}
 	rec.State, rec.Ended = Done, now
-	rec.Error, rec.FailedStep, rec.LastLines = "", "", nil
+	rec.Error, rec.Code, rec.FailedStep, rec.LastLines = "", "", "", nil
 	rec.RetryAt, rec.Backoff = time.Time{}, 0
 }
 

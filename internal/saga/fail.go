@@ -58,8 +58,13 @@ func (r *Run) describe(cause error) {
 		rec.Steps[i].State, rec.Steps[i].Text = stepFailed, rec.Error
 	}
 	var f *Failure
-	if errors.As(cause, &f) {
-		rec.LastLines = f.LastLines
+	switch {
+	case errors.Is(cause, ErrSuperseded), errors.Is(cause, ErrAborted):
+		rec.Code = ""
+	case errors.As(cause, &f):
+		rec.Code, rec.LastLines = f.Code, f.LastLines
+	default:
+		rec.Code = CodePlatformError
 	}
 }
 
@@ -111,6 +116,8 @@ func (r *Run) settle(e *Engine, d Definition, cause, undone error) {
 	case errors.Is(cause, ErrSuperseded):
 		rec.State, rec.Ended = Superseded, now
 	case errors.Is(cause, ErrAborted):
+		rec.State, rec.Ended = Failed, now
+	case d.Terminal != nil && d.Terminal(rec.Code):
 		rec.State, rec.Ended = Failed, now
 	default:
 		rec.State = Waiting

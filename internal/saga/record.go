@@ -15,7 +15,7 @@ import (
 //	running ──► done
 //	   │ ▲
 //	   ▼ │ RetryAt
-//	 waiting ──► ended (superseded, failed by abort)
+//	 waiting ──► ended (superseded, aborted, or a terminal failure)
 //	   │
 //	   └──────► parked (needs-operator: unreadable, newer, or an undo that failed)
 type State string
@@ -47,6 +47,8 @@ type Record struct {
 	Steps   []Step `json:"steps"`
 	// Error, Reason for people, of the last failed attempt.
 	Error string `json:"error,omitempty"`
+	// Code classifies Error.
+	Code Code `json:"code,omitempty"`
 	// FailedStep of the last failed attempt.
 	FailedStep string   `json:"failedStep,omitempty"`
 	LastLines  []string `json:"lastLines,omitempty"`

@@ -37,7 +37,7 @@ func Deploy(old *Desired, name string, e DeployEdit, today Catalog, revs []Revis
 	next := Desired{Service: name, Generation: 1, Instances: 1}
 	if old != nil {
 		if next.Generation = old.Generation + 1; !old.Deleted {
-			next = old.next(e.Author)
+			next = old.LastSuccessful(today, revs).next(e.Author)
 			next.Before = old.standing(today, revs)
 		}
 		next.Round = old.Round

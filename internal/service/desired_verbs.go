@@ -32,7 +32,7 @@ func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revis
 		return Desired{}, err
 	}
 	next := d.beside(Author{})
-	next.Traffic = list
+	next.Traffic, next.TrafficGeneration = list, next.Generation
 	if err := next.oneOfEachGroup(known); err != nil {
 		return Desired{}, err
 	}
@@ -341,7 +341,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 		d = d.with(d.Before)
 	}
 	next := d.next(Author{})
-	next.Paused, next.Aborted, next.Before = false, 0, nil
+	next.Paused, next.Aborted, next.Before = false, 0, d.setting()
 	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
 	for _, t := range d.Traffic {
 		if t.Tag != "" {
@@ -358,7 +358,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 // and is not tried again. What is asked for becomes what serves: the
 // configuration of the latest revision with what was asked beside it before the
 // deploy, for a change of traffic the traffic of the catalog, and for a scale the
-// number of instances there. Open are the service's sagas; ended ones are ignored.
+// number of instances there. Open are the service's sagas. Abort also discards a failed release.
 func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, error) {
 	if err := d.stands(); err != nil {
 		return Desired{}, err
@@ -366,6 +366,8 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 	kinds, ending := map[string]bool{}, false
 	for _, r := range open {
 		switch {
+		case d.BlockedBy(r):
+			kinds[r.Kind] = true
 		case !r.Open() || r.Kind != WorkDeploy && r.Kind != WorkTraffic && r.Kind != WorkScale && r.Kind != WorkRestart:
 		case r.Generation <= d.Aborted:
 			ending = true
@@ -385,7 +387,7 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 	}
 	next := d.next(Author{})
 	next.Aborted, next.Paused = d.Generation, false
-	if latest, ok := find(revs, c.Latest); ok && kinds[WorkDeploy] {
+	if latest, ok := find(revs, c.Latest); ok && (kinds[WorkDeploy] || d.awaits(c, revs)) {
 		next = next.with(d.Before)
 		next.Template, next.Force, next.Before = latest.Template.clone(), latest.Force, nil
 	}
@@ -417,7 +419,7 @@ func Pause(d Desired) (Desired, error) {
 	if d.Paused {
 		return Desired{}, refuse("go on by: fairlead resume "+d.Service, "service %s is paused already", d.Service)
 	}
-	next := d.next(Author{})
+	next := d.beside(Author{})
 	next.Paused = true
 	return next, nil
 }
@@ -430,7 +432,7 @@ func Resume(d Desired) (Desired, error) {
 	if !d.Paused {
 		return Desired{}, refuse("", "service %s is not paused: there is nothing to resume", d.Service)
 	}
-	next := d.next(Author{})
+	next := d.beside(Author{})
 	next.Paused = false
 	return next, nil
 }

@@ -53,10 +53,11 @@ func (w *World) Room() error {
 }
 
 // OnDraining are slots on hosts that drain, where another host takes instances.
+// An exclusive revision only leaves a host that can confirm the stop.
 func (r Revision) OnDraining(w *World) []Slot {
 	var out []Slot
 	for _, s := range r.Slots {
-		if w.Drains(s.Host) != "" && !w.Lost(s.Host) {
+		if w.Drains(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Heard()) {
 			out = append(out, s)
 		}
 	}

@@ -93,13 +93,14 @@ func (w *World) IsRetired(host string) bool {
 }
 
 // OnGone are slots on hosts that are gone, while another host is heard.
+// A lost host may still run its processes, so an exclusive revision only leaves retired hosts.
 func (r Revision) OnGone(w *World) []Slot {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), HostState.Heard) {
 		return nil
 	}
 	var out []Slot
 	for _, s := range r.Slots {
-		if w.Lost(s.Host) {
+		if w.Lost(s.Host) && (!r.Exclusive() || w.IsRetired(s.Host)) {
 			out = append(out, s)
 		}
 	}

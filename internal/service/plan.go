@@ -81,7 +81,7 @@ func (s *Snapshot) plan(w *World) Work {
 	}
 	needs := work.NeedsOperator
 	for _, next := range []func(*World) Work{
-		s.planInTurn, s.planTraffic, s.planScale, s.planRestart, s.planObserve,
+		s.planLostExclusive, s.planInTurn, s.planTraffic, s.planScale, s.planRestart, s.planObserve,
 		s.planRepairRoutes, s.planRefused, s.planCool, s.planRepairSlots, s.planEnds, s.planRewarm, s.planCollect, s.planStrays, s.planClaims, s.planTrim,
 	} {
 		work := next(w)
@@ -260,6 +260,9 @@ func (s *Snapshot) planDeploy(w *World) Work {
 	if latest := s.Revision(s.LatestAfter()); latest.Exists() && s.wants(latest.Value) {
 		return Work{}
 	}
+	if s.failedGeneration() > 0 {
+		return Work{}
+	}
 	for _, doc := range s.Sagas {
 		r := doc.Value
 		if r.Kind != WorkDeploy {
@@ -285,7 +288,7 @@ func (s *Snapshot) waits(kind string) bool {
 
 func (s *Snapshot) planTraffic(*World) Work {
 	c := s.Catalog.Value
-	if c.Latest == "" {
+	if c.Latest == "" || s.trafficFailed() {
 		return Work{}
 	}
 	latest := s.LatestAfter()
@@ -299,11 +302,11 @@ func (s *Snapshot) planTraffic(*World) Work {
 	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d wants other traffic or host names", s.Desired.Value.Generation)}
 }
 
-// Serving are the revisions that the catalog refers to.
+// Serving returns the revisions that the catalog refers to and that may run.
 func (s *Snapshot) Serving() []Doc[Revision] {
 	var out []Doc[Revision]
 	for _, r := range s.Revisions {
-		if s.Catalog.Value.Referenced(r.Value.Name) {
+		if s.Catalog.Value.Referenced(r.Value.Name) && !s.displaced(r.Value) {
 			out = append(out, r)
 		}
 	}
@@ -342,7 +345,11 @@ func (s *Snapshot) planObserve(*World) Work {
 		return Work{}
 	}
 	latest := s.Revision(c.Latest)
-	if !latest.Exists() || !s.wants(latest.Value) || s.anyOpen() {
+	met := latest.Exists() && s.wants(latest.Value)
+	if failed := s.failedGeneration(); failed > 0 {
+		met = d.Generation > failed // later edits apply to the serving revision
+	}
+	if !met || s.anyOpen() {
 		return Work{}
 	}
 	return Work{Kind: WorkObserve, Reason: fmt.Sprintf("generation %d is met", d.Generation)}

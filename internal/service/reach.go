@@ -50,7 +50,7 @@ func (g KnownGateway) floor(incarnation string, sequence uint64) (counter uint64
 // Orphans says that the gateway still serves a service by a route that the
 // store it follows now does not have.
 func (g KnownGateway) Orphans(service string) bool {
-	return g.State != nil && strings.HasPrefix(g.State.Refused[service], view.ReasonOrphaned)
+	return g.State != nil && slices.Contains(g.State.Orphaned, service)
 }
 
 // drifted says that what it serves is not what its table's number says.

@@ -68,6 +68,8 @@ type Desired struct {
 	// restart or a change of traffic since then asks for nothing of it again.
 	// Zero means this generation.
 	Asked int32 `json:"asked,omitempty"`
+	// TrafficGeneration is the generation of the last traffic command.
+	TrafficGeneration int32 `json:"trafficGeneration,omitempty"`
 	// Before is what was asked beside what runs before the deploy that this
 	// document asks for: it holds for what serves until that deploy has ended,
 	// and again once it is aborted. Nil means the same as with it.

@@ -205,7 +205,7 @@ func (s *Snapshot) live(revision string, w *World) bool {
 // of the one that is kept warm.
 func (s *Snapshot) planRepairSlots(w *World) Work {
 	for _, r := range s.Revisions {
-		if !s.Catalog.Value.KeepsRunning(r.Value.Name) {
+		if !s.Catalog.Value.KeepsRunning(r.Value.Name) || s.displaced(r.Value) {
 			continue
 		}
 		if s.startBlocked(r.Value, w) {
@@ -275,7 +275,7 @@ func (s *Snapshot) collectable(w *World, most int) (all []Work) {
 		if done || s.KeptBy(r) != "" || w.Unreferenced(r.Name) < CollectAfter {
 			continue
 		}
-		if r.State == RevisionRetired && !stoppable(r.Leaving, w) && len(r.Slots) == 0 {
+		if (r.State == RevisionRetired || s.IsFailedRelease(r.Name)) && !stoppable(r.Leaving, w) && len(r.Slots) == 0 {
 			continue // its host is away
 		}
 		if reach == nil {
@@ -318,6 +318,9 @@ func (s *Snapshot) KeptBy(r Revision) string {
 		if doc.Value.Kind == WorkTraffic && doc.Value.Open() && s.Desired.Value.Names(r.Name) {
 			return "traffic is being moved to it"
 		}
+	}
+	if len(r.Slots)+len(r.Leaving) == 0 && s.IsFailedRelease(r.Name) {
+		return "it is the failed release"
 	}
 	pending := r.State == RevisionPending || r.State == RevisionFailed
 	if pending && s.wants(r) && r.Number == s.Catalog.Value.LastRevision && s.Superseding(r) == "" {

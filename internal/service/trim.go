@@ -33,9 +33,10 @@ func (s *Snapshot) Excess() Excess {
 			e.Revisions = append(e.Revisions, r)
 		}
 	}
-	newest := s.newestDeploy()
+	// The record of a release failure is what prevents its retry.
+	newest, failed := s.newestDeploy(), s.failedGeneration()
 	for _, r := range s.Sagas {
-		if !r.Value.Open() && r.Value.ID != newest {
+		if !r.Value.Open() && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failed) {
 			e.Sagas = append(e.Sagas, r)
 		}
 	}

@@ -191,7 +191,7 @@ func TestAbortAsksForWhatServesAndIsRefusedWhenNothingIsInProgress(t *testing.T)
 	}
 	d.Traffic = []Target{{Revision: "s-00002", Percent: 100}}
 	next, err = Abort(d, c, revs, []saga.Record{{Kind: WorkTraffic, State: saga.Running, Generation: 7}})
-	if err != nil || next.Traffic != nil || next.Template.Command[0] != "r5" {
+	if err != nil || next.Traffic != nil || next.Template.Command[0] != "r3" {
 		t.Errorf("a change of traffic: %+v, %v", next, err)
 	}
 }

@@ -43,6 +43,8 @@ type Instance struct {
 	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
 	ExitStatus string `json:"exitStatus,omitempty"`
 	Adopted    bool   `json:"adopted,omitempty"`
+	// HostError is set if the host, rather than the release, caused the launch to fail.
+	HostError bool `json:"hostError,omitempty"`
 	// Before says how the process before it in its slot ended by itself, and
 	// its last line; empty when there was none.
 	Before string `json:"before,omitempty"`
@@ -99,6 +101,8 @@ type Stop struct {
 	// Minted, where set, spares the slot of another life of its name.
 	Minted string        `json:"minted,omitempty"`
 	Drain  time.Duration `json:"drain"` // zero means 30 s
+	// KeepLogs retains the end of the slot's logs after its processes are removed.
+	KeepLogs bool `json:"keepLogs,omitempty"`
 	// Reason is logged and shown.
 	Reason string `json:"reason,omitempty"`
 }
@@ -161,6 +165,8 @@ type GatewayState struct {
 	Epoch view.Epoch
 	// Refused entries, :: service → reason.
 	Refused map[string]string
+	// Orphaned lists the services in Refused that it still serves although its table omits them.
+	Orphaned []string
 	// KeepError says why the served table cannot be kept on its disk; empty when it is.
 	KeepError string
 	// Polled are the hosts whose poll streams to it are open, as it last said.
@@ -175,6 +181,9 @@ type LogQuery struct {
 	Instance string // empty means every instance of the service
 	Tail     int    // lines per instance; zero means 100
 	Follow   bool
+	Revision string // empty means every revision
+	// Retained lists the UIDs of the revisions whose retained logs are included.
+	Retained []string
 }
 
 // LogLine is one line of an instance's output.

@@ -59,15 +59,15 @@ func absences() []mutant {
 		},
 		{
 			"an exclusive handover does not begin while a host of the old one is heard by gateways only", exclusiveGo,
-			"if slots := rev.OnCutOff(w); len(slots) > 0 {", "if slots := rev.OnCutOff(w); false {", inControl, "TestWhatCannotRunBesideAnotherWaitsForAHostThatOnlyAGatewayHears",
+			`w.CutOff(s.Host); gateway != "" {`, "w.CutOff(s.Host); false {", inControl, "TestWhatCannotRunBesideAnotherWaitsForAHostThatOnlyAGatewayHears",
 		},
 		{
 			"an exclusive handover does not begin while a host that may run the old one is away", exclusiveGo,
-			"if i.Revision != name && i.State != service.InstanceExited &&", "if false && i.State != service.InstanceExited &&", inControl, "TestAnExclusiveHandoverDoesNotBeginWhileAHostThatMayRunTheOldOneIsAwayAndNamesIt",
+			"if !w.Hosts[s.Host].Heard() && !w.IsRetired(s.Host) {", "if false {", inControl, "TestAnExclusiveHandoverDoesNotBeginWhileAHostThatMayRunTheOldOneIsAwayAndNamesIt",
 		},
 		{
 			"an exclusive handover does not wait for a host that is lost", exclusiveGo,
-			"if w.Gone[p.Host] {", "if false {", inControl, "TestAnExclusiveHandoverWhoseHostIsLostGoesBackAsSoonAsItsLeaseHasEnded",
+			"if w.Gone[p.Host] {", "if false {", inControl, "TestExclusive_HandoverWaitsUntilTheLostHostIsRetired",
 		},
 		{
 			"nothing is waited for on a host that is lost", commandsGo,

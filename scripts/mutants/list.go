@@ -84,7 +84,7 @@ func attempts() []mutant {
 		},
 		{
 			"ready is eligible by the service's contract", deployGo,
-			"j.judged(rev, rev.Round, false), limit)", "newWatch(j.c.cfg.Dwell, rev, rev.Round), limit)", inControl, "TestADeployWaitsForTheVerdictAndSaysWhatItSays",
+			"j.judged(rev, rev.Round, false).failOnCrashLoop(), limit)", "newWatch(j.c.cfg.Dwell, rev, rev.Round), limit)", inControl, "TestADeployWaitsForTheVerdictAndSaysWhatItSays",
 		},
 		{
 			"what is added is ready before a scale goes on", scaleGo,
@@ -96,10 +96,10 @@ func attempts() []mutant {
 		},
 		{
 			"an attempt has a deadline", deployGo,
-			"limit := max(rev.Template.ReadyDeadline()-time.Since(j.began), 0)", "limit := 100 * time.Hour", inControl, "TestADeployThatNeverListensSaysWhatItListensOn",
+			"limit := rev.Template.ReadyDeadline()\n", "limit := 100 * time.Hour\n", inControl, "TestADeployThatNeverListensSaysWhatItListensOn",
 		},
 		{
-			"what failed is tried again after 30 s, then with growing back-off", failGo,
+			"a platform failure is retried after 30 s, then with growing back-off", failGo,
 			"r.Record.Backoff = max(next, first)", "r.Record.Backoff = max(min(next, first), first)", inSaga, "TestAFailedAttemptIsUndoneAndWaitsLongerEachTime",
 		},
 		{

@@ -454,6 +454,8 @@ type InstanceReport struct {
 	Before string `protobuf:"bytes,16,opt,name=before,proto3" json:"before,omitempty"`
 	// Away are credits of it that gateways have which the host does not hear.
 	Away []*CreditsAway `protobuf:"bytes,17,rep,name=away,proto3" json:"away,omitempty"`
+	// Set if the host, rather than the release, caused the launch to fail.
+	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
 	// Word is what the instance said of itself by the host's instance API;
 	// absent when it said nothing.
 	Word          *WorkloadWord `protobuf:"bytes,20,opt,name=word,proto3" json:"word,omitempty"`
@@ -608,6 +610,13 @@ func (x *InstanceReport) GetAway() []*CreditsAway {
 		return x.Away
 	}
 	return nil
+}
+
+func (x *InstanceReport) GetHostError() bool {
+	if x != nil {
+		return x.HostError
+	}
+	return false
 }
 
 func (x *InstanceReport) GetWord() *WorkloadWord {
@@ -1560,7 +1569,9 @@ type StopCommand struct {
 	Drain  *durationpb.Duration   `protobuf:"bytes,2,opt,name=drain,proto3" json:"drain,omitempty"`
 	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Minted, where set, spares a slot that another life of its name has.
-	Minted        string `protobuf:"bytes,4,opt,name=minted,proto3" json:"minted,omitempty"`
+	Minted string `protobuf:"bytes,4,opt,name=minted,proto3" json:"minted,omitempty"`
+	// Retain the end of the slot's logs after its processes are removed.
+	KeepLogs      bool `protobuf:"varint,5,opt,name=keep_logs,json=keepLogs,proto3" json:"keep_logs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1623,6 +1634,13 @@ func (x *StopCommand) GetMinted() string {
 	return ""
 }
 
+func (x *StopCommand) GetKeepLogs() bool {
+	if x != nil {
+		return x.KeepLogs
+	}
+	return false
+}
+
 // ReleaseCommand lets a host end that said that it leaves.
 type ReleaseCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1683,11 +1701,15 @@ type LogOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Service, and instance when one is meant; empty means all of the service's.
-	Service       string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	Instance      string `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
-	TailLines     int32  `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
-	Follow        bool   `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
-	Cancel        bool   `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	Service   string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	Instance  string `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
+	TailLines int32  `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
+	Follow    bool   `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
+	Cancel    bool   `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	// Only this revision; empty means all.
+	Revision string `protobuf:"bytes,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// UIDs of the revisions whose retained logs are included.
+	Retained      []string `protobuf:"bytes,8,rep,name=retained,proto3" json:"retained,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1762,6 +1784,20 @@ func (x *LogOrder) GetCancel() bool {
 		return x.Cancel
 	}
 	return false
+}
+
+func (x *LogOrder) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *LogOrder) GetRetained() []string {
+	if x != nil {
+		return x.Retained
+	}
+	return nil
 }
 
 type SendLogRequest struct {
@@ -2041,7 +2077,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x12\n" +
 	"\x04gone\x18\x03 \x03(\tR\x04gone\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\x93\x04\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xb2\x04\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2062,7 +2098,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aadopted\x18\x0e \x01(\bR\aadopted\x12\x16\n" +
 	"\x06minted\x18\x0f \x01(\tR\x06minted\x12\x16\n" +
 	"\x06before\x18\x10 \x01(\tR\x06before\x12,\n" +
-	"\x04away\x18\x11 \x03(\v2\x18.fairlead.v1.CreditsAwayR\x04away\x12-\n" +
+	"\x04away\x18\x11 \x03(\v2\x18.fairlead.v1.CreditsAwayR\x04away\x12\x1d\n" +
+	"\n" +
+	"host_error\x18\x13 \x01(\bR\thostError\x12-\n" +
 	"\x04word\x18\x14 \x01(\v2\x19.fairlead.v1.WorkloadWordR\x04word\"A\n" +
 	"\vCreditsAway\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
@@ -2121,15 +2159,16 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\btemplate\x18\x05 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x14\n" +
 	"\x05round\x18\x06 \x01(\x05R\x05round\x12/\n" +
 	"\x05dwell\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05dwell\x12\x16\n" +
-	"\x06minted\x18\b \x01(\tR\x06minted\"\x82\x01\n" +
+	"\x06minted\x18\b \x01(\tR\x06minted\"\x9f\x01\n" +
 	"\vStopCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12/\n" +
 	"\x05drain\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
-	"\x06minted\x18\x04 \x01(\tR\x06minted\">\n" +
+	"\x06minted\x18\x04 \x01(\tR\x06minted\x12\x1b\n" +
+	"\tkeep_logs\x18\x05 \x01(\bR\bkeepLogs\">\n" +
 	"\x0eReleaseCommand\x12\x14\n" +
 	"\x05empty\x18\x01 \x01(\bR\x05empty\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x9f\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xd7\x01\n" +
 	"\bLogOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2137,7 +2176,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"tail_lines\x18\x04 \x01(\x05R\ttailLines\x12\x16\n" +
 	"\x06follow\x18\x05 \x01(\bR\x06follow\x12\x16\n" +
-	"\x06cancel\x18\x06 \x01(\bR\x06cancel\"b\n" +
+	"\x06cancel\x18\x06 \x01(\bR\x06cancel\x12\x1a\n" +
+	"\brevision\x18\a \x01(\tR\brevision\x12\x1a\n" +
+	"\bretained\x18\b \x03(\tR\bretained\"b\n" +
 	"\x0eSendLogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
 	"\x05lines\x18\x02 \x03(\v2\x14.fairlead.v1.LogLineR\x05lines\x12\x14\n" +

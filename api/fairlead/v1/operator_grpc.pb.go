@@ -31,6 +31,7 @@ const (
 	ServiceAPIService_SetTraffic_FullMethodName      = "/fairlead.v1.ServiceAPIService/SetTraffic"
 	ServiceAPIService_RollbackService_FullMethodName = "/fairlead.v1.ServiceAPIService/RollbackService"
 	ServiceAPIService_AbortService_FullMethodName    = "/fairlead.v1.ServiceAPIService/AbortService"
+	ServiceAPIService_RetryService_FullMethodName    = "/fairlead.v1.ServiceAPIService/RetryService"
 	ServiceAPIService_PauseService_FullMethodName    = "/fairlead.v1.ServiceAPIService/PauseService"
 	ServiceAPIService_ResumeService_FullMethodName   = "/fairlead.v1.ServiceAPIService/ResumeService"
 	ServiceAPIService_DeleteRevision_FullMethodName  = "/fairlead.v1.ServiceAPIService/DeleteRevision"
@@ -71,6 +72,8 @@ type ServiceAPIServiceClient interface {
 	RollbackService(ctx context.Context, in *RollbackServiceRequest, opts ...grpc.CallOption) (*RollbackServiceResponse, error)
 	// AbortService ends what is in progress: it is undone and not tried again.
 	AbortService(ctx context.Context, in *AbortServiceRequest, opts ...grpc.CallOption) (*AbortServiceResponse, error)
+	// RetryService runs a failed deploy, rollback or traffic change again.
+	RetryService(ctx context.Context, in *RetryServiceRequest, opts ...grpc.CallOption) (*RetryServiceResponse, error)
 	// PauseService has what is in progress hold before its next step.
 	PauseService(ctx context.Context, in *PauseServiceRequest, opts ...grpc.CallOption) (*PauseServiceResponse, error)
 	ResumeService(ctx context.Context, in *ResumeServiceRequest, opts ...grpc.CallOption) (*ResumeServiceResponse, error)
@@ -230,6 +233,16 @@ func (c *serviceAPIServiceClient) AbortService(ctx context.Context, in *AbortSer
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AbortServiceResponse)
 	err := c.cc.Invoke(ctx, ServiceAPIService_AbortService_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *serviceAPIServiceClient) RetryService(ctx context.Context, in *RetryServiceRequest, opts ...grpc.CallOption) (*RetryServiceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RetryServiceResponse)
+	err := c.cc.Invoke(ctx, ServiceAPIService_RetryService_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -403,6 +416,8 @@ type ServiceAPIServiceServer interface {
 	RollbackService(context.Context, *RollbackServiceRequest) (*RollbackServiceResponse, error)
 	// AbortService ends what is in progress: it is undone and not tried again.
 	AbortService(context.Context, *AbortServiceRequest) (*AbortServiceResponse, error)
+	// RetryService runs a failed deploy, rollback or traffic change again.
+	RetryService(context.Context, *RetryServiceRequest) (*RetryServiceResponse, error)
 	// PauseService has what is in progress hold before its next step.
 	PauseService(context.Context, *PauseServiceRequest) (*PauseServiceResponse, error)
 	ResumeService(context.Context, *ResumeServiceRequest) (*ResumeServiceResponse, error)
@@ -474,6 +489,9 @@ func (UnimplementedServiceAPIServiceServer) RollbackService(context.Context, *Ro
 }
 func (UnimplementedServiceAPIServiceServer) AbortService(context.Context, *AbortServiceRequest) (*AbortServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AbortService not implemented")
+}
+func (UnimplementedServiceAPIServiceServer) RetryService(context.Context, *RetryServiceRequest) (*RetryServiceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RetryService not implemented")
 }
 func (UnimplementedServiceAPIServiceServer) PauseService(context.Context, *PauseServiceRequest) (*PauseServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PauseService not implemented")
@@ -744,6 +762,24 @@ func _ServiceAPIService_AbortService_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ServiceAPIService_RetryService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RetryServiceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ServiceAPIServiceServer).RetryService(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ServiceAPIService_RetryService_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ServiceAPIServiceServer).RetryService(ctx, req.(*RetryServiceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ServiceAPIService_PauseService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PauseServiceRequest)
 	if err := dec(in); err != nil {
@@ -1010,6 +1046,10 @@ var ServiceAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AbortService",
 			Handler:    _ServiceAPIService_AbortService_Handler,
+		},
+		{
+			MethodName: "RetryService",
+			Handler:    _ServiceAPIService_RetryService_Handler,
 		},
 		{
 			MethodName: "PauseService",

@@ -428,7 +428,9 @@ type RefusedRoute struct {
 	// Retry is after how long the service may be asked for again, where it is
 	// refused for want of room alone; absent is a refusal that stands until the
 	// other end ends it. Only who serves views says it.
-	Retry         *durationpb.Duration `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
+	Retry *durationpb.Duration `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
+	// Set if the gateway still serves the route although its table omits the service.
+	Orphaned      bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -482,6 +484,13 @@ func (x *RefusedRoute) GetRetry() *durationpb.Duration {
 		return x.Retry
 	}
 	return nil
+}
+
+func (x *RefusedRoute) GetOrphaned() bool {
+	if x != nil {
+		return x.Orphaned
+	}
+	return false
 }
 
 // FollowBeat says that the follower lives; sent at least every second.
@@ -2984,11 +2993,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05keeps\x18\x02 \x01(\v2\x11.fairlead.v1.HeldR\x05keeps\x123\n" +
 	"\arefused\x18\x03 \x03(\v2\x19.fairlead.v1.RefusedRouteR\arefused\x12\x1d\n" +
 	"\n" +
-	"keep_error\x18\x04 \x01(\tR\tkeepError\"q\n" +
+	"keep_error\x18\x04 \x01(\tR\tkeepError\"\x8d\x01\n" +
 	"\fRefusedRoute\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
-	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\"\xb9\x01\n" +
+	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
+	"\borphaned\x18\x04 \x01(\bR\borphaned\"\xb9\x01\n" +
 	"\n" +
 	"FollowBeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +

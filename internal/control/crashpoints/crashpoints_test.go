@@ -137,7 +137,7 @@ func run(t *testing.T, p plan, open func(t *testing.T) store.Store) (res result)
 func (w *world) holds(p plan, what string, e expected) {
 	wrong := func() string { return w.wrong(e) }
 	why := w.settles(30*time.Minute, wrong) // beyond the waits of five attempts and undos that fail in a row
-	if why == "" && !e.waits {
+	if why == "" && !e.failed {
 		time.Sleep(15 * time.Second) // past the grace of collection
 		synctest.Wait()
 		w.revive()
@@ -145,7 +145,7 @@ func (w *world) holds(p plan, what string, e expected) {
 			why = "it did not stay so: " + why
 		}
 	}
-	if answered := w.caller.Answered(); why == "" && !e.waits && len(answered) < len(e.traffic) {
+	if answered := w.caller.Answered(); why == "" && !e.failed && len(answered) < len(e.traffic) {
 		why = fmt.Sprintf("too few revisions answered: %v", answered)
 	}
 	if why == "" {

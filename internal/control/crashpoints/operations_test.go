@@ -105,8 +105,8 @@ func shared(d *service.Desired) { d.Template.Group = "workers" }
 func exclusively(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
 
 func operations() []operation {
-	waits := all("one", 1, 2)
-	waits.waits = true
+	failed := all("one", 1, 2)
+	failed.failed = true
 	split := expected{traffic: map[string]int{"one": 90, "two": 10}, instances: 1, revisions: 2}
 	begun := func(edit func(d *service.Desired)) func(w *world) { return func(w *world) { w.first(edit) } }
 	release := func(w *world) { w.release("two") }
@@ -115,11 +115,11 @@ func operations() []operation {
 		{name: "deploy on a shared group", prepare: begun(shared), ask: release, then: all("two", 1, 2)},
 		{name: "exclusive deploy", prepare: begun(exclusively), ask: release, then: all("two", 1, 2), exclusive: true, judged: true},
 		{
-			name: "deploy that is never ready", prepare: func(w *world) { plain(w); neverTwo(w) }, ask: failing, then: waits,
+			name: "deploy that is never ready", prepare: func(w *world) { plain(w); neverTwo(w) }, ask: failing, then: failed,
 			end: abort, last: all("one", 1, 2),
 		},
 		{
-			name: "exclusive deploy that is never ready", prepare: func(w *world) { w.first(exclusively); neverTwo(w) }, ask: failing, then: waits,
+			name: "exclusive deploy that is never ready", prepare: func(w *world) { w.first(exclusively); neverTwo(w) }, ask: failing, then: failed,
 			end: abort, last: all("one", 1, 2), exclusive: true,
 		},
 		{
@@ -182,6 +182,10 @@ func operations() []operation {
 		},
 		{name: "scale up", prepare: plain, ask: scaled(3), then: all("one", 3, 1), end: scaled(1), last: all("one", 1, 1), judged: true},
 		{name: "restart", prepare: plain, ask: func(w *world) { w.desired(func(d *service.Desired) { d.Round++ }) }, then: all("one", 1, 1), judged: true},
+		{
+			name: "exclusive restart", prepare: begun(exclusively), exclusive: true,
+			ask: func(w *world) { w.desired(func(d *service.Desired) { d.Round++ }) }, then: all("one", 1, 1),
+		},
 		{
 			name: "change of host names", prepare: plain,
 			ask: func(w *world) { w.desired(func(d *service.Desired) { d.HostNames = []string{"x.example"} }) }, then: all("one", 1, 1),

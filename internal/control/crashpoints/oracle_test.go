@@ -89,10 +89,10 @@ func (w *world) amiss(o operation) string {
 	live, running := map[string]bool{}, map[string]bool{}
 	for _, i := range w.hosts.Running() {
 		live[i.Revision] = live[i.Revision] || i.State == service.InstanceLive
-		running[i.Revision] = true
+		running[fmt.Sprint(i.Revision, " restart ", i.Round)] = true
 	}
 	if o.exclusive && len(running) > 1 {
-		return fmt.Sprintf("two revisions run at once: %v", running)
+		return fmt.Sprintf("old and new processes overlap: %v", running)
 	}
 	if o.unserved {
 		return ""
@@ -118,9 +118,9 @@ type expected struct {
 	instances int
 	// revisions that there are at most; more were doubled.
 	revisions int
-	// waits: an attempt has failed and waits for the next.
-	waits bool
-	gone  bool
+	// failed expects a failed release.
+	failed bool
+	gone   bool
 	// cut: gateway g2 is cut off, and what it routes to runs on beside.
 	cut bool
 }
@@ -220,20 +220,19 @@ func (w *world) wrong(e expected) string {
 }
 
 func (w *world) wrongRecords(f facts, e expected) string {
-	if f.desired == nil || !e.waits && f.catalog.ObservedGeneration != f.desired.Generation {
+	if f.desired == nil || !e.failed && f.catalog.ObservedGeneration != f.desired.Generation {
 		return fmt.Sprintf("generation %d is observed, not what is desired", f.catalog.ObservedGeneration)
 	}
 	for _, s := range f.sagas {
-		if s.Open() && (!e.waits || s.Kind != service.WorkDeploy) {
+		if s.Open() {
 			return fmt.Sprintf("saga %s is %s at %s: %s", s.ID, s.State, s.At(), s.Error)
 		}
 	}
 	if len(f.revisions) > e.revisions {
 		return fmt.Sprintf("there are %d revisions, expected are %d", len(f.revisions), e.revisions)
 	}
-	waits := slices.ContainsFunc(f.sagas, func(s saga.Record) bool { return s.Kind == service.WorkDeploy && s.State == saga.Waiting })
-	if waits != e.waits {
-		return fmt.Sprintf("a deploy waits for its next attempt: %v", waits)
+	if failed := slices.ContainsFunc(f.sagas, f.desired.BlockedBy); failed != e.failed {
+		return fmt.Sprintf("failed release = %v", failed)
 	}
 	made := map[string]int{} // :: revision → deploys of it
 	for _, s := range f.sagas {

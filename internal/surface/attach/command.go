@@ -40,6 +40,7 @@ func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{
 			Slot: st.Slot, Minted: st.Minted, Drain: durationpb.New(st.Drain), Reason: st.Reason,
+			KeepLogs: st.KeepLogs,
 		}},
 	})
 }

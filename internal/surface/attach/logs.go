@@ -92,6 +92,7 @@ func (s *Server) begin(o *order) (asked bool) {
 func (o *order) askLocked(c *conn, tail int) {
 	m := &pb.LogOrder{
 		Id: o.id, Service: o.query.Service, Instance: o.query.Instance, TailLines: int32(tail), Follow: o.query.Follow,
+		Revision: o.query.Revision, Retained: o.query.Retained,
 	}
 	select {
 	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: m}}:

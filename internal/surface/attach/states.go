@@ -164,6 +164,7 @@ func instanceOf(r *pb.InstanceReport, h service.Host) service.Instance {
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: service.InstanceState(r.GetState()),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), Round: r.GetRound(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
+		HostError:  r.GetHostError(),
 		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), Before: r.GetBefore(), Word: wire.Word(r.GetWord()), Away: awayOf(r.GetAway()),
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
+	"slices"
 
 	"connectrpc.com/connect"
 
@@ -13,7 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // DeleteService writes a tombstone. A service that has one keeps it; one that
@@ -44,7 +43,7 @@ func (a *API) DeleteService(ctx context.Context, req *connect.Request[fairleadv1
 // does not have; empty when none does.
 func (a *API) orphanOf(name string) string {
 	for _, g := range a.Gateways.States() {
-		if strings.HasPrefix(g.Refused[name], view.ReasonOrphaned) {
+		if slices.Contains(g.Orphaned, name) {
 			return g.Name
 		}
 	}

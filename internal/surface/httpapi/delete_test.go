@@ -28,7 +28,7 @@ func (w *world) deleteRevision(name string) error {
 
 func TestAServiceThatOnlyAGatewayRemembersIsGivenATombstone(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.gateways = []service.GatewayState{{Name: "gw", Refused: map[string]string{"lost": view.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
+		w.gateways = []service.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Refused: map[string]string{"lost": view.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
 		_, err := w.delete("bad")
 		is(t, err, fault.NotFound, "there is no service")
 		_, err = w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "lost"}))

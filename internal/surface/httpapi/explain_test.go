@@ -75,7 +75,7 @@ func TestWhatCannotBeReadOrOnlyAGatewayRemembersIsExplainedAllTheSame(t *testing
 			t.Fatal(err)
 		}
 		w.explains("hello", "it needs an operator", "catalog: catalog hello (version")
-		w.gateways = []service.GatewayState{{Name: "gw", Silent: time.Second, Refused: map[string]string{"lost": view.ReasonOrphaned + "absent"}}}
+		w.gateways = []service.GatewayState{{Name: "gw", Silent: time.Second, Orphaned: []string{"lost"}, Refused: map[string]string{"lost": view.ReasonOrphaned + "absent"}}}
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
 		w.explains("lost", "this store does not know it, and gateway gw serves it", "fairlead delete lost")
 	})

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"connectrpc.com/connect"
@@ -15,7 +16,8 @@ import (
 // they write.
 func (a *API) StreamLogs(ctx context.Context, req *connect.Request[fairleadv1.StreamLogsRequest], stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
 	m := req.Msg
-	if _, _, err := a.desired(ctx, m.GetService()); err != nil {
+	d, _, err := a.desired(ctx, m.GetService())
+	if err != nil {
 		return err
 	}
 	if m.GetTailLines() < 0 {
@@ -24,6 +26,22 @@ func (a *API) StreamLogs(ctx context.Context, req *connect.Request[fairleadv1.St
 	q := service.LogQuery{Service: m.GetService(), Instance: m.GetInstance(), Tail: int(m.GetTailLines()), Follow: m.GetFollow()}
 	if q.Tail == 0 {
 		q.Tail = 100
+	}
+	revisions, err := a.revisions(ctx, q.Service)
+	if err != nil {
+		return err
+	}
+	q.Revision = m.GetRevision()
+	if q.Revision != "" && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Name == q.Revision }) {
+		return fault.New(fault.NotFound, "run `fairlead revisions "+q.Service+"`",
+			"service %s has no revision %q", q.Service, q.Revision)
+	}
+	// Without a filter, earlier failures are omitted: only the requested revisions are relevant.
+	for i, r := range revisions {
+		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.Names(r.Name)
+		if requested || q.Revision != "" || q.Instance != "" {
+			q.Retained = append(q.Retained, r.Minted)
+		}
 	}
 	// Headers leave with the first message: the caller learns that it follows.
 	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery"
@@ -23,7 +24,15 @@ func (a *API) GetService(ctx context.Context, req *connect.Request[fairleadv1.Ge
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.GetServiceResponse{Service: serviceTo(d)}), nil
+	s, err := a.stands(ctx, verb{service: d.Service}, d)
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.GetServiceResponse{Service: serviceTo(d)}
+	if base := serviceTo(d.LastSuccessful(s.catalog, s.revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
+		out.LastSuccessful = base
+	}
+	return connect.NewResponse(out), nil
 }
 
 // ListServices says in a line each how the services do.

@@ -71,6 +71,9 @@ func (a *API) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.Get
 		sagas[i] = a.dueAt(sagas[i])
 	}
 	out.Deployment = deploymentTo(sagas)
+	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
+		out.FailedRelease = deploymentTo(sagas[i : i+1])
+	}
 	return connect.NewResponse(out), nil
 }
 
@@ -133,7 +136,7 @@ func deploymentTo(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	return &fairleadv1.DeploymentStatus{
 		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: stepOf(r),
 		Error: r.Error, RetryAt: timestamp(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
-		Held: r.Held,
+		Held: r.Held, ReasonCode: string(r.Code),
 	}
 }
 

@@ -73,6 +73,18 @@ func (a *API) AbortService(ctx context.Context, req *connect.Request[fairleadv1.
 	return connect.NewResponse(&fairleadv1.AbortServiceResponse{Generation: generation}), nil
 }
 
+// RetryService runs a failed deploy, rollback or traffic change again.
+func (a *API) RetryService(ctx context.Context, req *connect.Request[fairleadv1.RetryServiceRequest]) (*connect.Response[fairleadv1.RetryServiceResponse], error) {
+	v := verb{name: "retry", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration(), bySagas: true}
+	generation, err := a.verb(ctx, v, func(s standing) (service.Desired, error) {
+		return service.Retry(s.desired, s.sagas)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&fairleadv1.RetryServiceResponse{Generation: generation}), nil
+}
+
 // PauseService has what is in progress hold before its next step.
 func (a *API) PauseService(ctx context.Context, req *connect.Request[fairleadv1.PauseServiceRequest]) (*connect.Response[fairleadv1.PauseServiceResponse], error) {
 	v := verb{name: "pause", service: req.Msg.GetService(), expected: req.Msg.GetExpectedGeneration()}

@@ -38,7 +38,7 @@ func (f *follower) steps(r saga.Record) []*fairleadv1.StepProgress {
 // end says how the generation ended, or nil while it goes on.
 func (f *follower) end(r saga.Record, known bool) *fairleadv1.DeploymentEnd {
 	d, c := f.desired.value, f.catalog.value
-	if known && r.Generation == f.generation {
+	if known && (r.Generation == f.generation || f.desired.value.BlockedBy(r)) {
 		if e := f.sagaEnd(r); e != nil {
 			return e
 		}
@@ -104,6 +104,9 @@ func (f *follower) sagaEnd(r saga.Record) *fairleadv1.DeploymentEnd {
 	case saga.Superseded:
 		return f.superseded(r)
 	case saga.Failed:
+		if service.IsReleaseFailure(r.Code) {
+			return f.failed(r, service.FailedReleaseHint(f.service))
+		}
 		return f.failed(r, "it is not tried again; deploy again when the cause is gone")
 	case saga.Waiting:
 		if r.Kind == service.WorkDelete {
@@ -122,6 +125,7 @@ func (f *follower) sagaEnd(r saga.Record) *fairleadv1.DeploymentEnd {
 func (f *follower) failed(r saga.Record, hint string) *fairleadv1.DeploymentEnd {
 	e := f.ended("failed", r, r.Error)
 	e.Step, e.LastLines, e.Hint = stepOf(r), r.LastLines, hint
+	e.ReasonCode = string(r.Code)
 	if r.State == saga.Waiting {
 		e.RetryAt = timestamp(f.api.dueAt(r).RetryAt)
 	}

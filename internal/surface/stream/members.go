@@ -83,12 +83,15 @@ func (s *Server) acknowledge(f *follower, a *pb.FollowAck, e view.Epoch) {
 	s.compareLocked(g, was)
 	g.Keeps = wire.Version(a.GetKeeps().GetVersion())
 	g.KeepError = a.GetKeepError()
-	g.Refused = nil
+	g.Refused, g.Orphaned = nil, nil
 	for _, r := range a.GetRefused() {
 		if g.Refused == nil {
 			g.Refused = map[string]string{}
 		}
 		g.Refused[r.GetService()] = r.GetReason()
+		if r.GetOrphaned() {
+			g.Orphaned = append(g.Orphaned, r.GetService())
+		}
 	}
 	if g.Keeps.Incarnation == e.Incarnation && g.Keeps.Epoch == e.Number {
 		g.Epoch = e

@@ -71,6 +71,9 @@ const (
 	// ServiceAPIServiceAbortServiceProcedure is the fully-qualified name of the ServiceAPIService's
 	// AbortService RPC.
 	ServiceAPIServiceAbortServiceProcedure = "/fairlead.v1.ServiceAPIService/AbortService"
+	// ServiceAPIServiceRetryServiceProcedure is the fully-qualified name of the ServiceAPIService's
+	// RetryService RPC.
+	ServiceAPIServiceRetryServiceProcedure = "/fairlead.v1.ServiceAPIService/RetryService"
 	// ServiceAPIServicePauseServiceProcedure is the fully-qualified name of the ServiceAPIService's
 	// PauseService RPC.
 	ServiceAPIServicePauseServiceProcedure = "/fairlead.v1.ServiceAPIService/PauseService"
@@ -159,6 +162,8 @@ type ServiceAPIServiceClient interface {
 	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
 	// AbortService ends what is in progress: it is undone and not tried again.
 	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
+	// RetryService runs a failed deploy, rollback or traffic change again.
+	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
 	// PauseService has what is in progress hold before its next step.
 	PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error)
 	ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error)
@@ -270,6 +275,12 @@ func NewServiceAPIServiceClient(httpClient connect.HTTPClient, baseURL string, o
 			connect.WithSchema(serviceAPIServiceMethods.ByName("AbortService")),
 			connect.WithClientOptions(opts...),
 		),
+		retryService: connect.NewClient[v1.RetryServiceRequest, v1.RetryServiceResponse](
+			httpClient,
+			baseURL+ServiceAPIServiceRetryServiceProcedure,
+			connect.WithSchema(serviceAPIServiceMethods.ByName("RetryService")),
+			connect.WithClientOptions(opts...),
+		),
 		pauseService: connect.NewClient[v1.PauseServiceRequest, v1.PauseServiceResponse](
 			httpClient,
 			baseURL+ServiceAPIServicePauseServiceProcedure,
@@ -365,6 +376,7 @@ type serviceAPIServiceClient struct {
 	setTraffic      *connect.Client[v1.SetTrafficRequest, v1.SetTrafficResponse]
 	rollbackService *connect.Client[v1.RollbackServiceRequest, v1.RollbackServiceResponse]
 	abortService    *connect.Client[v1.AbortServiceRequest, v1.AbortServiceResponse]
+	retryService    *connect.Client[v1.RetryServiceRequest, v1.RetryServiceResponse]
 	pauseService    *connect.Client[v1.PauseServiceRequest, v1.PauseServiceResponse]
 	resumeService   *connect.Client[v1.ResumeServiceRequest, v1.ResumeServiceResponse]
 	deleteRevision  *connect.Client[v1.DeleteRevisionRequest, v1.DeleteRevisionResponse]
@@ -438,6 +450,11 @@ func (c *serviceAPIServiceClient) RollbackService(ctx context.Context, req *conn
 // AbortService calls fairlead.v1.ServiceAPIService.AbortService.
 func (c *serviceAPIServiceClient) AbortService(ctx context.Context, req *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error) {
 	return c.abortService.CallUnary(ctx, req)
+}
+
+// RetryService calls fairlead.v1.ServiceAPIService.RetryService.
+func (c *serviceAPIServiceClient) RetryService(ctx context.Context, req *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error) {
+	return c.retryService.CallUnary(ctx, req)
 }
 
 // PauseService calls fairlead.v1.ServiceAPIService.PauseService.
@@ -526,6 +543,8 @@ type ServiceAPIServiceHandler interface {
 	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
 	// AbortService ends what is in progress: it is undone and not tried again.
 	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
+	// RetryService runs a failed deploy, rollback or traffic change again.
+	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
 	// PauseService has what is in progress hold before its next step.
 	PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error)
 	ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error)
@@ -633,6 +652,12 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 		connect.WithSchema(serviceAPIServiceMethods.ByName("AbortService")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serviceAPIServiceRetryServiceHandler := connect.NewUnaryHandler(
+		ServiceAPIServiceRetryServiceProcedure,
+		svc.RetryService,
+		connect.WithSchema(serviceAPIServiceMethods.ByName("RetryService")),
+		connect.WithHandlerOptions(opts...),
+	)
 	serviceAPIServicePauseServiceHandler := connect.NewUnaryHandler(
 		ServiceAPIServicePauseServiceProcedure,
 		svc.PauseService,
@@ -737,6 +762,8 @@ func NewServiceAPIServiceHandler(svc ServiceAPIServiceHandler, opts ...connect.H
 			serviceAPIServiceRollbackServiceHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceAbortServiceProcedure:
 			serviceAPIServiceAbortServiceHandler.ServeHTTP(w, r)
+		case ServiceAPIServiceRetryServiceProcedure:
+			serviceAPIServiceRetryServiceHandler.ServeHTTP(w, r)
 		case ServiceAPIServicePauseServiceProcedure:
 			serviceAPIServicePauseServiceHandler.ServeHTTP(w, r)
 		case ServiceAPIServiceResumeServiceProcedure:
@@ -818,6 +845,10 @@ func (UnimplementedServiceAPIServiceHandler) RollbackService(context.Context, *c
 
 func (UnimplementedServiceAPIServiceHandler) AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.AbortService is not implemented"))
+}
+
+func (UnimplementedServiceAPIServiceHandler) RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ServiceAPIService.RetryService is not implemented"))
 }
 
 func (UnimplementedServiceAPIServiceHandler) PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error) {

@@ -1,0 +1,52 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+)
+
+// failedRelease deploys "hello", then a release that crashes. It returns a function that runs a
+// command and checks its exit code and output.
+func failedRelease(t *testing.T) func(line string, code int, want ...string) string {
+	p := newPlaneFor(t)
+	run := func(line string, code int, want ...string) string {
+		t.Helper()
+		got, stdout, stderr := p.run(strings.Fields(line)...)
+		if got != code {
+			t.Fatalf("%s: exit code %d, want %d\n%s%s", line, got, code, stdout, stderr)
+		}
+		for _, w := range want {
+			if !strings.Contains(stdout+stderr, w) {
+				t.Errorf("%s: output lacks %q\n%s%s", line, w, stdout, stderr)
+			}
+		}
+		return stdout
+	}
+	p.must(t, "automatic", "on")
+	run("deploy hello --instances 2 -- good", ExitDone)
+	p.must(t, "automatic", "off")
+	p.must(t, "crashes", "hello")
+	run("deploy hello --instances 5 --env broken=1 --host-name broken.example -- broken",
+		ExitFailed, "fairlead retry hello")
+	return run
+}
+
+func TestDeploy_InheritsFromTheLastSuccessfulDeploy(t *testing.T) {
+	run := failedRelease(t)
+	run("deploy hello --env V=9 --no-wait", ExitDone)
+	out := run("get hello -o yaml", ExitDone, "good", "V:", "instances: 2")
+	if strings.Contains(out, "broken") {
+		t.Errorf("the deploy inherited from the failed release:\n%s", out)
+	}
+}
+
+func TestRetry_RequestsTheFailedReleaseAgain(t *testing.T) {
+	run := failedRelease(t)
+	run("restart hello --no-wait", ExitDone)
+	run("status hello", ExitDone, "CrashLoop", "fairlead retry hello")
+	run("explain hello", ExitDone, "CrashLoop", "fairlead retry hello")
+	run("retry hello --no-wait", ExitDone)
+	run("get hello -o yaml", ExitDone, "broken", "instances: 5")
+	run("status hello -o yaml", ExitDone, "failedRelease: null")
+	run("retry hello", ExitRefused)
+}
