@@ -125,7 +125,7 @@ type noStream struct {
 func (s *noStream) Context() context.Context     { return s.ctx }
 func (s *noStream) Header() (metadata.MD, error) { return nil, s.ctx.Err() }
 func (s *noStream) Trailer() metadata.MD         { return nil }
-func (s *noStream) CloseSend() error             { return nil }
+func (s *noStream) CloseSend() error             { s.cancel(); return nil }
 
 func (s *noStream) say(v *view.Service) {
 	s.out <- &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: wire.ChangeProto(v.ChangeFrom(nil), v.Epoch)}}

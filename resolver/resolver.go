@@ -118,6 +118,9 @@ func (r *Resolver) notRenewed(err error) { r.views.note("the identity is not ren
 
 // Close ends the resolver and waits until what is held is on disk. Picks go on
 // by what is held; outcomes are reported no more.
+//
+// Call Close before the process exits. Otherwise planned stops of the subscribed services wait
+// 15 seconds or more for this client to reconnect.
 func (r *Resolver) Close() error {
 	r.cancel()
 	r.running.Wait()

@@ -74,7 +74,7 @@ func most(at []time.Duration, span time.Duration) (n int) {
 
 func TestSixtyThousandSubscribersThatReconnectAfterARestartAreLetInByFivePercentInTenSeconds(t *testing.T) {
 	const n = 60_000
-	g := doorway.New(doorway.Share(n, 1)) // the population was remembered
+	g := doorway.New(doorway.Floor(0).Share(n, 1)) // the population was remembered
 	in, refused := comeBack(n, doorway.Window, 0, func(now time.Duration) (bool, time.Duration) { return g.Ask(now, doorway.Rest) })
 	last, explained := in[n-1], doorway.Window*n/time.Duration(g.Limit())
 	t.Logf("the last is back after %s, where the cap explains %s; refused %d times at most", last, explained, refused)
@@ -87,7 +87,7 @@ func TestSixtyThousandSubscribersThatReconnectAfterARestartAreLetInByFivePercent
 }
 
 func TestThreeSubscribersAreBackAtOnce(t *testing.T) {
-	g := doorway.New(doorway.Share(3, 1))
+	g := doorway.New(doorway.Floor(0).Share(3, 1))
 	in, _ := comeBack(3, 3*time.Millisecond, 0, func(now time.Duration) (bool, time.Duration) { return g.Ask(now, doorway.Rest) })
 	if in[2] > backoffBase {
 		t.Errorf("the last is back after %s", in[2])

@@ -28,6 +28,9 @@ func features() []string {
 // longestBeat is how rarely the plane may say that it lives.
 const longestBeat = time.Minute
 
+// closeTimeout limits how long shutdown waits for the server to confirm the end of the stream.
+const closeTimeout = 500 * time.Millisecond
+
 // viewSession is one stream to one control. Two goroutines share it: one
 // receives and obeys, the other sends.
 type viewSession struct {
@@ -42,6 +45,7 @@ type viewSession struct {
 	again   chan []string      // services whose whole views are to be asked for
 	named   map[string]bool    // :: service → subscribed to; the sender's own
 	quiet   time.Duration      // after which the stream is given up; the receiver's own
+	closing <-chan struct{}    // closed when the subscriber shuts down
 	took    bool
 }
 
@@ -55,13 +59,22 @@ func (h *Views) caught(ctx context.Context, address string) (took bool, err erro
 
 // session subscribes at one control until the stream ends. It says whether a
 // view was taken.
-func (h *Views) session(ctx context.Context, address string) (took bool, err error) {
-	ctx, cancel := context.WithCancel(ctx)
+func (h *Views) session(parent context.Context, address string) (took bool, err error) {
+	// The stream outlives parent briefly, so that it can be closed cleanly.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
 	defer cancel()
 	s := &viewSession{
 		h: h, address: address, watch: time.AfterFunc(silence, cancel), ready: make(chan struct{}), every: make(chan time.Duration, 1),
-		again: make(chan []string), named: map[string]bool{}, quiet: silence,
+		again: make(chan []string), named: map[string]bool{}, quiet: silence, closing: parent.Done(),
 	}
+	defer context.AfterFunc(parent, func() {
+		select {
+		case <-s.ready:
+			time.AfterFunc(closeTimeout, cancel)
+		default:
+			cancel()
+		}
+	})()
 	defer s.watch.Stop()
 	conn, err := h.cfg.connect(address, func() { s.watch.Reset(admission) })
 	if err != nil {
@@ -175,6 +188,12 @@ func (s *viewSession) send(ctx context.Context, conn link) {
 			m = nil
 		case <-beat.C:
 			m = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Beat{Beat: &pb.FollowBeat{}}}
+		case <-s.closing:
+			// After a half-close, planned stops do not wait for this subscriber to reconnect.
+			if s.stream.CloseSend() == nil {
+				<-ctx.Done()
+			}
+			return
 		case <-ctx.Done():
 			return
 		}

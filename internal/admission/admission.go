@@ -1,11 +1,12 @@
 // Package admission is the rule by which subscribers are let in after many lost
 // their streams at once: at most 5% of the known population in any ten seconds,
-// and never fewer than 50 of a region, so that a small installation is back at
+// or a configurable floor if that is greater, so that a small installation is back at
 // once. Who holds nothing, and gateways and hosts, go first. It is pure: the
 // time is passed in, and it knows nothing of streams. Read [Gate] first.
 package admission
 
 import (
+	"cmp"
 	"slices"
 	"sort"
 	"time"
@@ -15,8 +16,10 @@ const (
 	// Window is the time over which admissions are counted: any, not one that
 	// begins at a full ten seconds.
 	Window = 10 * time.Second
-	// Floor is how many a region admits in a window, however small it is.
-	Floor = 50
+	// DefaultFloor is the floor that applies unless one is configured.
+	DefaultFloor = 500
+	// burst is how many subscribers a gate admits at once before it paces them.
+	burst = 50
 	// percent of the known population that a window admits.
 	percent = 5
 	// longest a refused one is told to stay away: a population that grew, or
@@ -27,17 +30,27 @@ const (
 	missed = 3 * time.Second
 )
 
-// Limit is how many of a population a region admits in a window.
-func Limit(population int) int { return max(Floor, population*percent/100) }
+// Floor is the minimum number of admissions per window in a region. Zero means DefaultFloor.
+type Floor int
 
-// Share is how many one of several doors admits in a window, so that all
-// together keep the limit of the region. Where the floor is above the whole
-// population there is nothing to be shared out: every door has the floor.
-func Share(population, doors int) int {
-	if population <= Floor || doors <= 1 {
-		return Limit(population)
+// Limit returns the number of admissions per window for a region's population.
+func (f Floor) Limit(population int) int {
+	return max(cmp.Or(int(f), DefaultFloor), population*percent/100)
+}
+
+// Share divides the limit among servers. If the whole population is within the limit, each server
+// gets all of it.
+func (f Floor) Share(population, servers int) int {
+	limit := f.Limit(population)
+	if population <= limit || servers <= 1 {
+		return limit
 	}
-	return max(1, Limit(population)/doors)
+	return max(1, limit/servers)
+}
+
+// TimeToAdmit returns how long n subscribers take to be admitted at limit per window.
+func TimeToAdmit(n, limit int) time.Duration {
+	return time.Duration(n) * Window / time.Duration(max(1, limit))
 }
 
 // Class says who goes first.
@@ -134,7 +147,7 @@ func after(times []time.Duration, most int, span time.Duration) time.Duration {
 
 // pace is how many of the rest a tenth of a window admits: a tenth of the
 // limit and a little more, since jitter does not come evenly.
-func (g *Gate) pace() int { return max(min(Floor, g.limit), g.limit/10+g.limit/50) }
+func (g *Gate) pace() int { return max(min(burst, g.limit), g.limit/10+g.limit/50) }
 
 // book gives one that is refused its place in the line of its class.
 func (g *Gate) book(now time.Duration, c Class) time.Duration {

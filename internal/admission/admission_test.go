@@ -24,14 +24,14 @@ func TestARegionAdmitsFivePercentAndNeverFewerThanFifty(t *testing.T) {
 		{60_000, 4, 750},
 		{60_000, 10_000, 1},
 	} {
-		if got := admission.Share(c.population, c.doors); got != c.want {
+		if got := admission.Floor(50).Share(c.population, c.doors); got != c.want {
 			t.Errorf("of %d at %d doors each admits %d, want %d", c.population, c.doors, got, c.want)
 		}
 	}
 }
 
 func TestASmallInstallationIsBackAtOnce(t *testing.T) {
-	g := admission.New(admission.Share(3, 1))
+	g := admission.New(admission.Floor(50).Share(3, 1))
 	for i := range 50 {
 		if ok, retry := g.Ask(time.Second, admission.Rest); !ok {
 			t.Fatalf("subscriber %d is told to wait %s", i, retry)
@@ -137,7 +137,7 @@ func (q *arrivals) Pop() any {
 func TestAPopulationIsBackAsFastAsItsLimitAllows(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, population := range []int{1000, 2000, 60_000} {
-		limit := admission.Limit(population)
+		limit := admission.Floor(50).Limit(population)
 		most, last, refused := storm(t, population, limit, func() time.Duration { return time.Duration(r.Float64() * float64(time.Second)) })
 		need := admission.Window * time.Duration(population) / time.Duration(limit)
 		t.Logf("%d: %d in a window, the last after %s of %s, refused %d times at most", population, most, last, need, refused)
@@ -219,5 +219,13 @@ func TestThePopulationIsTheMostOfTheLastHourAndIsRememberedOverARestart(t *testi
 	p.See(5*time.Hour, 3)
 	if p.Known() != 3 {
 		t.Errorf("when nobody came back: %d", p.Known())
+	}
+}
+
+func TestLimit_IsGreaterOfDefaultFloorAndFivePercent(t *testing.T) {
+	for population, want := range map[int]int{0: 500, 10_000: 500, 10_020: 501, 60_000: 3000} {
+		if got := admission.Floor(0).Limit(population); got != want {
+			t.Errorf("Limit(%d) = %d, want %d", population, got, want)
+		}
 	}
 }

@@ -96,6 +96,9 @@ func (p *publication) acknowledge(callers int, now time.Duration, latency *[kind
 // any more: it is gone, and no caller.
 func (l *Ledger) Leave(after Number) { l.leave(l.from(after), 1) }
 
+// LeaveAll is Leave for several callers.
+func (l *Ledger) LeaveAll(after Number, callers int) { l.leave(l.from(after), callers) }
+
 func (l *Ledger) leave(from, callers int) {
 	for i := from; i < len(l.all); i++ {
 		if p := &l.all[i]; !p.judged {
@@ -207,6 +210,9 @@ type Report struct {
 	Published view.Version
 	// Callers who route by it and are connected, here or at a relay.
 	Callers int
+	// Disconnected subscribers count as stale for at most ExpectedWithin from now.
+	Disconnected   int
+	ExpectedWithin time.Duration
 	// Latency by [Kind], since this control leads.
 	Latency []Histogram
 	// Promises, as they were kept in the last minutes.

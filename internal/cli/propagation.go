@@ -138,6 +138,11 @@ func (c *call) tellPropagation(m *fairleadv1.GetPropagationResponse) {
 		return
 	}
 	c.out.line("%s: view %s, held by %d that are connected", m.GetService(), m.GetPublished(), m.GetCallers())
+	if n := m.GetDisconnected(); n > 0 {
+		c.out.line("%s", c.out.paint(red, fmt.Sprintf(
+			"Disconnected subscribers: %d of %d. They count as stale until they reconnect, for up to %s.",
+			n, n+m.GetCallers(), spanOf(m.GetExpectedWithin()))))
+	}
 	var rows [][]string
 	for _, l := range m.GetLatencies() {
 		rows = append(rows, []string{l.GetKind(), fmt.Sprint(l.GetAcknowledged()), within(l.GetHalf()), within(l.GetP99()), within(l.GetP999())})

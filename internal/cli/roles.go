@@ -47,6 +47,8 @@ type Plane struct {
 	// MaxArtifacts is how many bytes of artifacts are stored before those that
 	// nothing names are collected early; zero means without a bound.
 	MaxArtifacts int64
+	// ReconnectFloor is the minimum number of subscribers admitted per 10 s; zero means 500.
+	ReconnectFloor int
 }
 
 // UpOptions of `fairlead up`. A port of 0 picks one.
@@ -146,6 +148,10 @@ type dwellFlag struct {
 	ReadyDwell time.Duration `name:"ready-dwell" placeholder:"3s" default:"3s" help:"How long an instance must be live without a break to be ready. Shorter finds less of what fails soon after its start. Default: ${default}."`
 }
 
+type reconnectFlag struct {
+	ReconnectFloor uint32 `name:"reconnect-floor" placeholder:"N" default:"500" help:"Admit up to N subscribers per 10 seconds, or 5% of all subscribers if that is more. 0 selects the default. Default: ${default}."`
+}
+
 type artifactsFlag struct {
 	MaxArtifacts uint32 `name:"max-artifacts" placeholder:"MIB" default:"10240" help:"How much room artifacts may take, in MiB, before those that no kept revision names are deleted early, the oldest first; 0 is without a bound. Default: ${default}."`
 }
@@ -189,6 +195,7 @@ type upCmd struct {
 	storeFlag
 	dwellFlag
 	artifactsFlag
+	reconnectFlag
 	bodyFlag
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Where requests come. Default: ${default}."`
 	Poll          string        `name:"poll" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Where hosts dial the gateway. Default: ${default}."`
@@ -203,7 +210,7 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *call) error {
 	return started(c.env.Roles.Up(c.ctx, UpOptions{
-		Process: c.process(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), Plane: Plane{Store: cmd.Store, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes()}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, Poll: cmd.Poll,
+		Process: c.process(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), Plane: Plane{Store: cmd.Store, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, Poll: cmd.Poll,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -212,6 +219,7 @@ type controlCmd struct {
 	storeFlag
 	dwellFlag
 	artifactsFlag
+	reconnectFlag
 	Authority    string `name:"authority" placeholder:"DIR" help:"Folder of the key that signs identities; all controls of one store have the same, shared or copied. Default: authority in the data folder."`
 	Bucket       string `name:"bucket" placeholder:"DIR" help:"Folder of the artifacts; all controls of one store share it. Default: bucket in the data folder."`
 	Advertise    string `name:"advertise" placeholder:"ADDR" help:"Where other controls and gateways reach the API. Default: where it listens."`
@@ -223,7 +231,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *call) error {
 	return started(c.env.Roles.Control(c.ctx, ControlOptions{
 		Process: c.process(cmd.logFlags), API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		Plane: Plane{Store: cmd.Store, Authority: cmd.Authority, Bucket: cmd.Bucket, Advertise: cmd.Advertise, NewAuthority: cmd.NewAuthority, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes()},
+		Plane: Plane{Store: cmd.Store, Authority: cmd.Authority, Bucket: cmd.Bucket, Advertise: cmd.Advertise, NewAuthority: cmd.NewAuthority, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/fairlead-platform/fairlead/internal/routing"
 	"github.com/fairlead-platform/fairlead/internal/saga"
 	"github.com/fairlead-platform/fairlead/internal/service"
 )
@@ -32,6 +33,7 @@ func (j *job) stopCollected(ctx context.Context, r *saga.Run) error {
 		if why, reached := s.MayRoute(j.world()).Revision(name); reached {
 			return fmt.Errorf("%s is not stopped: %s", name, why)
 		}
+		j.extended = routing.MaxExtension // the planner has already waited for disconnected callers
 		if err := j.stopUnrouted(ctx, r, name, "nothing refers to it"); err != nil {
 			return err
 		}

@@ -22,6 +22,8 @@ type job struct {
 	// writes may use the store's ballast.
 	frees bool
 	full  fullHosts
+	// extended is how much of routing.MaxExtension this operation has used.
+	extended time.Duration
 }
 
 // do does one piece of work.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/routing"
 	"github.com/fairlead-platform/fairlead/internal/saga"
 	"github.com/fairlead-platform/fairlead/internal/service"
 )
@@ -194,7 +195,7 @@ func (j *job) endStrays(ctx context.Context) error {
 
 // stopStrays stops processes that no record asks for, and waits for their end.
 func (j *job) stopStrays(ctx context.Context, work service.Work) error {
-	ctx, cancel := context.WithTimeout(ctx, commandWait+withdrawWait)
+	ctx, cancel := context.WithTimeout(ctx, commandWait+withdrawWait+routing.MaxExtension)
 	defer cancel()
 	if err := j.endStrays(ctx); err != nil {
 		return err

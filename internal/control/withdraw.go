@@ -75,8 +75,19 @@ func (j *job) leaveCallers(ctx context.Context, r *saga.Run, all []service.Insta
 	}
 	stop := service.StopWait{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawWait)}
 	defer j.stops.end(j.service, ids[0])
+	allowed := routing.MaxExtension - j.extended
+	if j.snapshot().Routes.Value.Held() {
+		allowed = 0 // gateways are queueing requests, so waiting would prolong an outage
+	}
+	var extendedAt time.Time // when this stop began to use the extension
+	defer func() {
+		if !extendedAt.IsZero() {
+			j.extended = min(j.extended+time.Since(extendedAt), routing.MaxExtension)
+		}
+	}()
+	deadline := time.Now().Add(withdrawWait)
 	var next time.Time // look: much else wakes this wait
-	err := j.await(ctx, r, withdrawWait, func() (bool, time.Duration, error) {
+	err := j.await(ctx, r, withdrawWait+allowed, func() (bool, time.Duration, error) {
 		if left := time.Until(next); left > 0 {
 			return false, left, nil
 		}
@@ -85,8 +96,18 @@ func (j *job) leaveCallers(ctx context.Context, r *saga.Run, all []service.Insta
 		if stop.For.Nobody() {
 			return true, 0, nil
 		}
+		if stop.For.Extended && extendedAt.IsZero() {
+			extendedAt = time.Now()
+			deadline = extendedAt.Add(allowed)
+		}
+		if !time.Now().Before(deadline) {
+			return false, 0, errDeadline
+		}
 		if stop.For.Why == "" && stop.For.For > 0 {
-			stop.Until = time.Now().Add(stop.For.For)
+			stop.Until = time.Now().Add(min(stop.For.For, routing.Grace+allowed))
+		}
+		if stop.For.Extended && stop.Until.After(deadline) {
+			stop.Until = deadline
 		}
 		j.stops.set(j.service, stop)
 		look := withdrawLook

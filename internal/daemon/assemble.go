@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/admission"
 	"github.com/fairlead-platform/fairlead/internal/control"
 	"github.com/fairlead-platform/fairlead/internal/discovery"
 	"github.com/fairlead-platform/fairlead/internal/evidence"
@@ -46,8 +47,8 @@ func (c *controlRole) assemble() {
 	})
 	refusals := newRefusals(c.p.ops.Registry())
 	c.views = views.New(views.Config{
-		Refused: refusals.subscription,
-		Peer:    peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
+		Refused: refusals.subscription, Floor: admission.Floor(c.plane.ReconnectFloor),
+		Peer: peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
 	})
 	c.p.ops.Registry().MustRegister(c.views.Collector())
 	c.discovery = discovery.New(discovery.Config{

@@ -122,6 +122,7 @@ func (d *drills) Start(ctx context.Context, length time.Duration) error {
 		return err
 	}
 	next := drill.Begin(newID(), length, d.there(), table, d.now())
+	next.Floor = d.c.views.Doors().Floor
 	at := time.Now().UTC()
 	if err := d.record(ctx, next, at); err != nil {
 		return fmt.Errorf("cannot record the drill, and it does not begin: %w", err)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
@@ -18,7 +19,7 @@ import (
 // remembers how many subscribers there are.
 func (c *controlRole) beside(ctx context.Context, l control.Lead) {
 	known := c.recall(ctx)
-	c.views.Remember(known)
+	c.views.Remember(known.Subscribers, known.Services)
 	var remembering sync.WaitGroup
 	defer remembering.Wait()
 	remembering.Go(func() { c.remember(ctx, l, known) })
@@ -29,17 +30,19 @@ func (c *controlRole) beside(ctx context.Context, l control.Lead) {
 // restart: they all come back at once then.
 type population struct {
 	Subscribers int `json:"subscribers"`
+	// Services is the number of subscribers that the next leader must wait for, by service.
+	Services map[string]int `json:"services,omitempty"`
 }
 
 var populationKey = store.Key{Kind: service.KindPopulation, Name: "subscribers"}
 
-// recall is how many there were known to be; 0 where it is not known.
-func (c *controlRole) recall(ctx context.Context) int {
+// recall reads the population record. It returns the zero value if there is none.
+func (c *controlRole) recall(ctx context.Context) population {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	d, err := c.store.Get(ctx, populationKey)
 	if errors.Is(err, store.ErrNotFound) {
-		return 0
+		return population{}
 	}
 	var p population
 	if err == nil {
@@ -48,18 +51,20 @@ func (c *controlRole) recall(ctx context.Context) int {
 	if err != nil && ctx.Err() == nil {
 		c.p.log.Warn("it is not known how many subscribers there are: as few as there can be are let in at once", "error", err)
 	}
-	return max(0, p.Subscribers)
+	return p
 }
 
 // rememberEvery bounds how often the number is written.
-const rememberEvery = 10 * time.Second
+const rememberEvery = 2 * time.Second
 
-// remember writes the number when it is another by a twentieth. Those whose
-// number changes nothing about how they are let in are not written.
-func (c *controlRole) remember(ctx context.Context, l control.Lead, written int) {
+// remember stores the population when a service's count changes, or the admission limit changes
+// by 5%.
+func (c *controlRole) remember(ctx context.Context, l control.Lead, written population) {
+	floor := admission.Floor(c.plane.ReconnectFloor)
 	for sleep(ctx, rememberEvery) {
-		now := c.views.Population()
-		if admission.Limit(now) == admission.Limit(written) || 20*abs(now-written) < written {
+		now := population{Subscribers: c.views.Population(), Services: c.views.SessionCounts()}
+		limit := floor.Limit(written.Subscribers)
+		if maps.Equal(now.Services, written.Services) && 20*abs(floor.Limit(now.Subscribers)-limit) < limit {
 			continue
 		}
 		if err := c.writePopulation(ctx, l, now); err != nil {
@@ -70,8 +75,8 @@ func (c *controlRole) remember(ctx context.Context, l control.Lead, written int)
 	}
 }
 
-func (c *controlRole) writePopulation(ctx context.Context, l control.Lead, n int) error {
-	body, err := json.Marshal(population{n})
+func (c *controlRole) writePopulation(ctx context.Context, l control.Lead, p population) error {
+	body, err := json.Marshal(p)
 	if err != nil {
 		return fmt.Errorf("cannot encode the population: %w", err)
 	}

@@ -81,6 +81,8 @@ type Drill struct {
 	State   State
 	Parties []Party // by role and name
 	Aborted bool
+	// Floor is the configured admission floor, which determines how long reconnecting may take.
+	Floor admission.Floor `json:"-"`
 	// Doubts were named when it began, see [Doubts].
 	Doubts []string
 	// Routers are those of the table before, by role and name, as they stood when
@@ -280,7 +282,7 @@ func (v *Verdict) askedOf(d *Drill, gone []string) {
 // many are let in again one after the other.
 func (d *Drill) mayTake() time.Duration {
 	n := len(d.Parties)
-	return explained + time.Duration(n/admission.Limit(n))*admission.Window
+	return explained + admission.TimeToAdmit(n, d.Floor.Limit(n)).Truncate(time.Second)
 }
 
 // routes says that who has the role sends calls.

@@ -208,7 +208,7 @@ func (e *explainer) clock(t time.Time) string {
 func (e *explainer) orphans() []string {
 	var out []string
 	for _, g := range e.w.Gateways {
-		if g.Orphans(e.s.Service) {
+		if g.Orphans(e.s.Service) && !e.s.Routes.Value.Withheld {
 			out = append(out, g.Name)
 		}
 	}

@@ -55,11 +55,11 @@ func connections(t testing.TB, n int, at, role string) []*grpc.ClientConn {
 func TestTwoThousandSubscribersReconnectForReal(t *testing.T) {
 	const n, times = 2000, 100
 	clock := fast(times)
-	s := views.New(views.Config{Peer: who, Clock: clock})
+	s := views.New(views.Config{Peer: who, Clock: clock, Floor: 50})
 	s.Begin(first)
 	held := published(first, "a", 1, 20)
 	s.Publish(held, view.Adds)
-	s.Remember(n)
+	s.Remember(n, nil)
 	at, _ := listening(t, "", func(g *grpc.Server) { s.Register(g) })
 	conns := connections(t, n/100, at, "caller")
 	limit := s.Doors().Share
@@ -191,7 +191,7 @@ func TestMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
 	warm := calling(t, "warm", t.TempDir(), 0, r.address)
 	warm.Want([]string{"a"})
 	until(t, "a view", func() bool { return warm.holds("a", first, 1) })
-	c.Remember(40_000_000) // whose share is no hindrance here
+	c.Remember(40_000_000, nil) // whose share is no hindrance here
 	until(t, "it is told its share", func() bool { return r.Server().Doors().Share > 100_000 })
 	conns := connections(t, 4, r.address, "caller")
 	reconnect := func(n int) {

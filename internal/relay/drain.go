@@ -47,7 +47,7 @@ func (r *Relay) Drain(ctx context.Context) {
 // them in as they come: at half of what these let in at most, where there is so
 // much time, since who finds a door full waits without a stream.
 func drainTime(n, share, others int, within time.Duration) time.Duration {
-	each := cmp.Or(share, admission.Floor) * max(1, others)
+	each := cmp.Or(share, admission.DefaultFloor) * max(1, others)
 	least := time.Duration(n) * admission.Window / time.Duration(each)
 	return max(atOnce, least, min(2*least, within))
 }

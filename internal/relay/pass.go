@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/admission"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
@@ -60,7 +62,7 @@ func (r *Relay) doors(p *pb.Doors) {
 	if p.GetShare() == 0 {
 		return
 	}
-	d := views.Doors{Relays: p.GetRelays(), Population: int(p.GetPopulation()), Share: int(p.GetShare())}
+	d := views.Doors{Relays: p.GetRelays(), Population: int(p.GetPopulation()), Share: int(p.GetShare()), Floor: admission.Floor(p.GetFloor())}
 	if d.Equal(r.server.Doors()) {
 		return
 	}
@@ -92,6 +94,7 @@ func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
 	wanted, draining := r.takeRoster(first)
 	if first {
 		r.told, r.tallied = state{tallies: map[string]*pb.ServiceTally{}}, time.Time{}
+		r.server.ResetTallies()
 	}
 	if wanted != nil {
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Roster(wanted)}}
@@ -131,10 +134,14 @@ func (r *Relay) tally() *pb.SubscribeRequest {
 	r.tallied = now
 	m := &pb.RelayTally{}
 	for _, t := range r.server.Tallies() {
-		if before := r.told.tallies[t.GetService()]; before == nil && t.GetSubscribers()+t.GetRefused() == 0 || proto.Equal(before, t) {
+		before := cmp.Or(r.told.tallies[t.GetService()], &pb.ServiceTally{Service: t.GetService()})
+		if proto.Equal(before, t) {
 			continue
 		}
-		r.told.tallies[t.GetService()] = t
+		// Session changes are not retained, so a tally that has any is always sent.
+		r.told.tallies[t.GetService()] = &pb.ServiceTally{
+			Service: t.GetService(), Subscribers: t.GetSubscribers(), Versions: t.GetVersions(), Refused: t.GetRefused(),
+		}
 		m.Services = append(m.Services, t)
 	}
 	if len(m.Services) == 0 {

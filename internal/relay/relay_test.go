@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/admission"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 	"github.com/fairlead-platform/fairlead/internal/relay"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
@@ -112,7 +113,11 @@ func controlling(t testing.TB, address string, e view.Epoch) *control {
 
 func (w *wires) controlling(t testing.TB, address string, e view.Epoch) *control {
 	t.Helper()
-	c := &control{Server: views.New(views.Config{Peer: who}), merged: make(chan *pb.ReportMergedRequest, 100)}
+	cfg := views.Config{Peer: who}
+	if w != machine {
+		cfg.Floor = admission.Floor(w.floor)
+	}
+	c := &control{Server: views.New(cfg), merged: make(chan *pb.ReportMergedRequest, 100)}
 	c.Begin(e)
 	c.address, c.stop = w.listening(t, address, func(g *grpc.Server) {
 		c.Register(g)

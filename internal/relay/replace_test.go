@@ -78,7 +78,7 @@ func TestEveryRelayIsReplacedInTurnUnderChurnAndNobodyIsWithoutAStreamForLong(t 
 
 func testReplacement(t *testing.T) {
 	const n = 60 // more than are let in at once
-	by := &wires{at: map[string]*bufconn.Listener{}}
+	by := &wires{at: map[string]*bufconn.Listener{}, floor: 50}
 	c := by.controlling(t, "control", first)
 	var w withdrawals
 	w.publish(c)

@@ -13,6 +13,8 @@ import (
 type wires struct {
 	mu sync.Mutex
 	at map[string]*bufconn.Listener
+	// floor is the admission floor of control planes on this network; zero is the default.
+	floor int
 }
 
 // machine has the connections of this machine.

@@ -11,11 +11,13 @@ import (
 	"time"
 )
 
-// Grace is how long callers have to acknowledge a view without an instance, from
-// its publication on: the budget of the last in a thousand. Who has not by then,
-// or was not heard since, is not waited for. Gateways have no such time: what
-// they may still route to stays.
+// Grace is how long connected callers have to acknowledge a view without an instance, counted from
+// its publication. It does not apply to gateways: what they may route to is never stopped.
 const Grace = 15 * time.Second
+
+// MaxExtension limits how long one operation waits beyond Grace for disconnected callers, summed
+// over all its stops.
+const MaxExtension = 240 * time.Second
 
 // MostNamed of those who are waited for are named.
 const MostNamed = 5
@@ -33,6 +35,8 @@ type Pickers struct {
 	Among int
 	// For is for how long yet they count, at most; zero where Why is not for ever.
 	For time.Duration
+	// Extended is true if Grace has passed and the wait continues for callers that are reconnecting.
+	Extended bool
 }
 
 // Nobody says that there are none.

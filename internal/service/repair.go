@@ -285,7 +285,11 @@ func (s *Snapshot) collectable(w *World, most int) (all []Work) {
 		if _, reached := reach.Revision(r.Name); reached {
 			continue
 		}
-		if !reach.Callers(r.Name).Nobody() && w.Unreferenced(r.Name) < CollectAfter+routing.Grace {
+		callers, limit := reach.Callers(r.Name), CollectAfter+routing.Grace
+		if callers.Why == "" { // the view is published, so callers expire by their own deadlines
+			limit = routing.Grace + routing.MaxExtension
+		}
+		if !callers.Nobody() && w.Unreferenced(r.Name) < limit {
 			continue // the service's worker does not wait for them meanwhile
 		}
 		all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "nothing has referred to it for " + CollectAfter.String()})

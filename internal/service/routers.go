@@ -95,7 +95,7 @@ func (h ViewHolder) Stands() (words, until string) {
 	if h.Refused > 0 {
 		return h.standsRefused(), ""
 	}
-	switch left := (routing.Grace - h.Silent).Round(time.Second); {
+	switch left := h.Awaited.Round(time.Second); {
 	case !h.Connected && left > 0:
 		return "left", fmt.Sprintf("it is back, or %s have passed", left)
 	case !h.Connected:

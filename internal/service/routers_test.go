@@ -32,7 +32,7 @@ func TestTheTableOfWhoMayRouteSaysOfEachByWhatAndUntilWhen(t *testing.T) {
 		{Role: "service", Name: "web", Connected: true, Version: at(6), Behind: 5 * time.Second},
 		{Role: "service", Name: "late", Connected: true, Version: at(5), Behind: time.Minute},
 		{Role: "caller", Name: "new", Connected: true, Behind: time.Second},
-		{Role: "caller", Name: "left", Version: at(7), Silent: 5 * time.Second},
+		{Role: "caller", Name: "left", Version: at(7), Silent: 5 * time.Second, Awaited: 10 * time.Second},
 		{Role: "caller", Name: "gone", Version: at(7), Silent: time.Minute},
 		{Role: "caller", Name: "own", Via: "r1", Connected: true, Version: at(7), Current: true, Objection: "it names no instance"},
 		{Role: "caller", Name: "job", Via: "r1", Connected: true, Version: at(7), Current: true},

@@ -14,6 +14,10 @@ type ViewHolder struct {
 	Via       string
 	Library   string
 	Connected bool
+	// Session identifies the process.
+	Session uint64
+	// Awaited is how much longer a disconnected subscriber counts as stale.
+	Awaited time.Duration
 	// Version that it last acknowledged, or said that it holds; zero is none.
 	Version view.Version
 	// Current says that this is the newest.

@@ -11,7 +11,7 @@ func pickers() []mutant {
 		},
 		{
 			"no caller holds a stop for ever", withdrawGo,
-			"err := j.await(ctx, r, withdrawWait, func()", "err := j.await(ctx, r, 100*withdrawWait, func()", inControl, "TestAStopIsWithdrawnFirstAndWaitsForCallersForFifteenSecondsAtMost",
+			"if !time.Now().Before(deadline) {", "if false {", inControl, "TestCallersHaveTheirTimeFromThePublicationOfTheViewHoweverLateThatIs",
 		},
 		{
 			"a restart keeps the old process beside the new one until callers have acknowledged", scaleGo,
@@ -19,7 +19,7 @@ func pickers() []mutant {
 		},
 		{
 			"a service's worker is free while a collection waits for callers", repairGo,
-			"if !reach.Callers(r.Name).Nobody() && w.Unreferenced(r.Name) < CollectAfter+routing.Grace {", "if !reach.Callers(r.Name).Nobody() && w.Unreferenced(r.Name) < CollectAfter-routing.Grace {", inControl, "TestARevisionThatIsRoutedNoMoreIsNotStoppedBeforeCallersHaveAcknowledgedItOrHadTheirTime",
+			"if !callers.Nobody() && w.Unreferenced(r.Name) < limit {", "if !callers.Nobody() && w.Unreferenced(r.Name) < -limit {", inControl, "TestARevisionThatIsRoutedNoMoreIsNotStoppedBeforeCallersHaveAcknowledgedItOrHadTheirTime",
 		},
 		{
 			"a deploy is done once its view is published", publishGo,

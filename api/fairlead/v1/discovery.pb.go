@@ -1620,10 +1620,14 @@ type GetPropagationResponse struct {
 	Behind []*SubscriberRow `protobuf:"bytes,6,rep,name=behind,proto3" json:"behind,omitempty"`
 	// Shed is how long what takes no traffic from trouble waits now, where that is
 	// longer than it should; absent is not. Shed why says what for.
-	Shed          *durationpb.Duration `protobuf:"bytes,7,opt,name=shed,proto3" json:"shed,omitempty"`
-	ShedWhy       string               `protobuf:"bytes,8,opt,name=shed_why,json=shedWhy,proto3" json:"shed_why,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Shed    *durationpb.Duration `protobuf:"bytes,7,opt,name=shed,proto3" json:"shed,omitempty"`
+	ShedWhy string               `protobuf:"bytes,8,opt,name=shed_why,json=shedWhy,proto3" json:"shed_why,omitempty"`
+	// Subscribers that lost their connection and count as stale. They are not included in callers.
+	Disconnected int32 `protobuf:"varint,9,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
+	// The time until the last of them stops being counted.
+	ExpectedWithin *durationpb.Duration `protobuf:"bytes,10,opt,name=expected_within,json=expectedWithin,proto3" json:"expected_within,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetPropagationResponse) Reset() {
@@ -1710,6 +1714,20 @@ func (x *GetPropagationResponse) GetShedWhy() string {
 		return x.ShedWhy
 	}
 	return ""
+}
+
+func (x *GetPropagationResponse) GetDisconnected() int32 {
+	if x != nil {
+		return x.Disconnected
+	}
+	return 0
+}
+
+func (x *GetPropagationResponse) GetExpectedWithin() *durationpb.Duration {
+	if x != nil {
+		return x.ExpectedWithin
+	}
+	return nil
 }
 
 // PropagationLatency is how long acknowledgements of one kind of change took
@@ -3678,7 +3696,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	" \x03(\tR\bmayRoute\x12\x14\n" +
 	"\x05until\x18\v \x01(\tR\x05until\"1\n" +
 	"\x15GetPropagationRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xe4\x02\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xcc\x03\n" +
 	"\x16GetPropagationResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
 	"\tpublished\x18\x02 \x01(\tR\tpublished\x12\x18\n" +
@@ -3687,7 +3705,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bpromises\x18\x05 \x03(\v2\x1f.fairlead.v1.PropagationPromiseR\bpromises\x122\n" +
 	"\x06behind\x18\x06 \x03(\v2\x1a.fairlead.v1.SubscriberRowR\x06behind\x12-\n" +
 	"\x04shed\x18\a \x01(\v2\x19.google.protobuf.DurationR\x04shed\x12\x19\n" +
-	"\bshed_why\x18\b \x01(\tR\ashedWhy\"\xd7\x01\n" +
+	"\bshed_why\x18\b \x01(\tR\ashedWhy\x12\"\n" +
+	"\fdisconnected\x18\t \x01(\x05R\fdisconnected\x12B\n" +
+	"\x0fexpected_within\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x0eexpectedWithin\"\xd7\x01\n" +
 	"\x12PropagationLatency\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\"\n" +
 	"\facknowledged\x18\x02 \x01(\x03R\facknowledged\x12-\n" +
@@ -3939,71 +3960,72 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	22, // 26: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
 	15, // 27: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
 	49, // 28: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
-	49, // 29: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
-	49, // 30: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	49, // 31: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	49, // 32: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
-	25, // 33: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	50, // 34: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	49, // 35: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
-	51, // 36: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
-	28, // 37: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	29, // 38: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	49, // 39: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	52, // 40: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	49, // 41: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	50, // 42: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	50, // 43: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	32, // 44: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
-	32, // 45: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
-	33, // 46: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
-	50, // 47: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
-	50, // 48: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
-	39, // 49: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	38, // 50: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
-	38, // 51: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
-	39, // 52: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	44, // 53: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	44, // 54: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	44, // 55: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	45, // 56: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	46, // 57: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	53, // 58: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
-	23, // 59: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	26, // 60: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	30, // 61: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	34, // 62: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
-	36, // 63: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
-	40, // 64: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	42, // 65: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	47, // 66: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	12, // 67: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	16, // 68: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	19, // 69: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	0,  // 70: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	2,  // 71: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	4,  // 72: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	6,  // 73: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
-	24, // 74: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	27, // 75: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	31, // 76: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	35, // 77: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
-	37, // 78: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
-	41, // 79: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	43, // 80: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	48, // 81: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	13, // 82: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	17, // 83: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	20, // 84: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	1,  // 85: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	3,  // 86: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	5,  // 87: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	7,  // 88: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
-	74, // [74:89] is the sub-list for method output_type
-	59, // [59:74] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	49, // 29: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	49, // 30: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
+	49, // 31: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	49, // 32: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	49, // 33: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
+	25, // 34: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	50, // 35: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	49, // 36: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
+	51, // 37: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
+	28, // 38: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	29, // 39: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	49, // 40: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	52, // 41: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	49, // 42: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	50, // 43: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	50, // 44: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	32, // 45: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
+	32, // 46: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
+	33, // 47: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
+	50, // 48: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
+	50, // 49: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
+	39, // 50: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	38, // 51: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
+	38, // 52: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
+	39, // 53: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	44, // 54: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	44, // 55: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
+	44, // 56: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	45, // 57: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	46, // 58: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	53, // 59: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
+	23, // 60: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	26, // 61: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	30, // 62: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	34, // 63: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
+	36, // 64: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
+	40, // 65: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	42, // 66: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	47, // 67: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	12, // 68: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	16, // 69: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	19, // 70: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	0,  // 71: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	2,  // 72: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	4,  // 73: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	6,  // 74: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
+	24, // 75: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	27, // 76: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	31, // 77: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	35, // 78: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
+	37, // 79: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
+	41, // 80: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	43, // 81: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	48, // 82: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	13, // 83: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	17, // 84: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	20, // 85: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	1,  // 86: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	3,  // 87: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	5,  // 88: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	7,  // 89: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
+	75, // [75:90] is the sub-list for method output_type
+	60, // [60:75] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }

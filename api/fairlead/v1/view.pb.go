@@ -1840,7 +1840,9 @@ type Doors struct {
 	Share uint32 `protobuf:"varint,3,opt,name=share,proto3" json:"share,omitempty"`
 	// Spread is over how long those whose streams end at once are to spread their
 	// return.
-	Spread        *durationpb.Duration `protobuf:"bytes,4,opt,name=spread,proto3" json:"spread,omitempty"`
+	Spread *durationpb.Duration `protobuf:"bytes,4,opt,name=spread,proto3" json:"spread,omitempty"`
+	// The minimum number of admissions per ten seconds in the region. Sent only to relays.
+	Floor         uint32 `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1901,6 +1903,13 @@ func (x *Doors) GetSpread() *durationpb.Duration {
 		return x.Spread
 	}
 	return nil
+}
+
+func (x *Doors) GetFloor() uint32 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
 }
 
 // SubscribeWelcome comes before any view. Its epoch is that of the views that
@@ -2394,7 +2403,12 @@ type ServiceTally struct {
 	Versions []*VersionTally `protobuf:"bytes,3,rep,name=versions,proto3" json:"versions,omitempty"`
 	// Refused are connected too, and refused by the service's policy: they may still
 	// pick by the view that they held before, and are none of the subscribers.
-	Refused       uint32 `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
+	Refused uint32 `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
+	// IDs of the sessions that subscribed, unsubscribed or lost their connection since the previous
+	// tally. On a new stream, all connected sessions are reported as joined.
+	Joined        []uint64 `protobuf:"fixed64,5,rep,packed,name=joined,proto3" json:"joined,omitempty"`
+	Closed        []uint64 `protobuf:"fixed64,6,rep,packed,name=closed,proto3" json:"closed,omitempty"`
+	Lost          []uint64 `protobuf:"fixed64,7,rep,packed,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2455,6 +2469,27 @@ func (x *ServiceTally) GetRefused() uint32 {
 		return x.Refused
 	}
 	return 0
+}
+
+func (x *ServiceTally) GetJoined() []uint64 {
+	if x != nil {
+		return x.Joined
+	}
+	return nil
+}
+
+func (x *ServiceTally) GetClosed() []uint64 {
+	if x != nil {
+		return x.Closed
+	}
+	return nil
+}
+
+func (x *ServiceTally) GetLost() []uint64 {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
 }
 
 type VersionTally struct {
@@ -2672,7 +2707,9 @@ type RosterEntry struct {
 	// Refused is for how long the service's policy has refused it; zero: it does not.
 	RefusedMs uint64 `protobuf:"varint,11,opt,name=refused_ms,json=refusedMs,proto3" json:"refused_ms,omitempty"`
 	// Away is what it said of its calls before it came; absent is nothing.
-	Away          *AwayReport `protobuf:"bytes,12,opt,name=away,proto3" json:"away,omitempty"`
+	Away *AwayReport `protobuf:"bytes,12,opt,name=away,proto3" json:"away,omitempty"`
+	// The session ID, as in ServiceTally.
+	Session       uint64 `protobuf:"fixed64,13,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2789,6 +2826,13 @@ func (x *RosterEntry) GetAway() *AwayReport {
 		return x.Away
 	}
 	return nil
+}
+
+func (x *RosterEntry) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
 }
 
 // Endpoint is an instance as its callers see it.
@@ -3089,14 +3133,15 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\achanges\x18\v \x01(\v2\x18.fairlead.v1.ViewChangesH\x00R\achangesB\t\n" +
 	"\amessage\"@\n" +
 	"\vViewChanges\x121\n" +
-	"\achanges\x18\x01 \x03(\v2\x17.fairlead.v1.ViewChangeR\achanges\"\x88\x01\n" +
+	"\achanges\x18\x01 \x03(\v2\x17.fairlead.v1.ViewChangeR\achanges\"\x9e\x01\n" +
 	"\x05Doors\x12\x16\n" +
 	"\x06relays\x18\x01 \x03(\tR\x06relays\x12\x1e\n" +
 	"\n" +
 	"population\x18\x02 \x01(\rR\n" +
 	"population\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\rR\x05share\x121\n" +
-	"\x06spread\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06spread\"\xc5\x01\n" +
+	"\x06spread\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06spread\x12\x14\n" +
+	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xc5\x01\n" +
 	"\x10SubscribeWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x18\n" +
@@ -3138,12 +3183,15 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\trevisions\x18\x02 \x03(\tR\trevisions\"C\n" +
 	"\n" +
 	"RelayTally\x125\n" +
-	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.ServiceTallyR\bservices\"\x9b\x01\n" +
+	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.ServiceTallyR\bservices\"\xdf\x01\n" +
 	"\fServiceTally\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12 \n" +
 	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x125\n" +
 	"\bversions\x18\x03 \x03(\v2\x19.fairlead.v1.VersionTallyR\bversions\x12\x18\n" +
-	"\arefused\x18\x04 \x01(\rR\arefused\"`\n" +
+	"\arefused\x18\x04 \x01(\rR\arefused\x12\x16\n" +
+	"\x06joined\x18\x05 \x03(\x06R\x06joined\x12\x16\n" +
+	"\x06closed\x18\x06 \x03(\x06R\x06closed\x12\x12\n" +
+	"\x04lost\x18\a \x03(\x06R\x04lost\"`\n" +
 	"\fVersionTally\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\x04R\acounter\x12 \n" +
@@ -3156,7 +3204,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x122\n" +
 	"\aentries\x18\x03 \x03(\v2\x18.fairlead.v1.RosterEntryR\aentries\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\rR\x04more\"\xdb\x02\n" +
+	"\x04more\x18\x04 \x01(\rR\x04more\"\xf5\x02\n" +
 	"\vRosterEntry\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3171,7 +3219,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x03(\tR\amissing\x12\x1d\n" +
 	"\n" +
 	"refused_ms\x18\v \x01(\x04R\trefusedMs\x12+\n" +
-	"\x04away\x18\f \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\"\xd3\x01\n" +
+	"\x04away\x18\f \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\x12\x18\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xd3\x01\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +

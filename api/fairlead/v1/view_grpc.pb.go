@@ -131,7 +131,8 @@ const (
 // SubscriptionService streams the views of services to whoever picks instances
 // by them.
 type SubscriptionServiceClient interface {
-	// Subscribe stays open. The first message up is Hello.
+	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
+	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
 	Subscribe(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SubscribeRequest, SubscribeResponse], error)
 }
 
@@ -163,7 +164,8 @@ type SubscriptionService_SubscribeClient = grpc.BidiStreamingClient[SubscribeReq
 // SubscriptionService streams the views of services to whoever picks instances
 // by them.
 type SubscriptionServiceServer interface {
-	// Subscribe stays open. The first message up is Hello.
+	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
+	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
 	Subscribe(grpc.BidiStreamingServer[SubscribeRequest, SubscribeResponse]) error
 	mustEmbedUnimplementedSubscriptionServiceServer()
 }

@@ -112,6 +112,7 @@ func (a *API) GetPropagation(ctx context.Context, req *connect.Request[fairleadv
 		return connect.NewResponse(out), a.known(ctx, name)
 	}
 	out.Published, out.Callers = r.Published.String(), int32(r.Callers)
+	out.Disconnected, out.ExpectedWithin = int32(r.Disconnected), span(r.ExpectedWithin)
 	for i := range r.Latency {
 		out.Latencies = append(out.Latencies, latencyTo(budget.Kind(i), &r.Latency[i]))
 	}

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/budget"
+	"github.com/fairlead-platform/fairlead/internal/routing"
 )
 
 // RoleRelay is the role of who holds views for others: it routes nothing
@@ -51,18 +52,22 @@ func (sub *subscriber) joinLocked(t *topic, h *holding) {
 	}
 	if !sub.relays() {
 		t.callers++
+		h.connectLocked()
 	}
 }
 
 func (sub *subscriber) leaveLocked(t *topic, h *holding) {
 	if sub.relays() {
 		t.callers -= h.tally.subscribers
-		t.ledger.Reached(h.tally.reached, h.tally.reached, h.tally.subscribers, sub.s.now())
+		missing := h.disconnectRelayedLocked()
+		t.ledger.LeaveAll(budget.Number{}, max(0, h.tally.subscribers-missing))
 		h.tally = tally{}
 		return
 	}
 	t.callers--
-	t.ledger.Leave(h.owes)
+	if missing := h.disconnectLocked(); !missing {
+		t.ledger.Leave(h.owes)
+	}
 }
 
 func (sub *subscriber) acknowledgeLocked(t *topic, h *holding, n budget.Number, now time.Duration) {
@@ -82,15 +87,15 @@ func (s *Server) tallyLocked(sub *subscriber, m *pb.RelayTally) error {
 	if !sub.relays() {
 		return status.Errorf(codes.PermissionDenied, "only a relay speaks for others, and %s/%s is none", sub.role, sub.name)
 	}
-	now := s.now()
+	now, wave := s.now(), s.joinWaveLocked(lostSessions(m))
 	for _, x := range m.GetServices() {
 		h := sub.holds[x.GetService()] // a relay is never barred
 		if h == nil {
 			continue
 		}
 		t := h.topic
-		next := tallyOf(x)
-		t.ledger.Reached(h.tally.reached, next.reached, max(0, h.tally.subscribers-next.subscribers), now)
+		next, missing := tallyOf(x), h.applyRelayedLocked(x, wave)
+		t.ledger.Reached(h.tally.reached, next.reached, max(0, h.tally.subscribers-next.subscribers-missing), now)
 		t.callers += next.subscribers - h.tally.subscribers
 		h.tally = next
 	}
@@ -149,14 +154,20 @@ func (t *topic) tallyLocked() tally {
 	return out
 }
 
-// Tally is what a relay tells of a service's subscribers.
+// Tally counts a service's subscribers by acknowledged version.
 func (s *Server) Tally(service string) *pb.ServiceTally {
+	out, _ := s.tally(service, 0)
+	return out
+}
+
+// tally returns a relay's report for one service, with up to limit session changes.
+func (s *Server) tally(service string, limit int) (out *pb.ServiceTally, changes int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	out := &pb.ServiceTally{Service: service}
+	out = &pb.ServiceTally{Service: service}
 	t := s.topics[service]
 	if t == nil {
-		return out
+		return out, 0
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -169,7 +180,7 @@ func (s *Server) Tally(service string) *pb.ServiceTally {
 		}
 		out.Versions = append(out.Versions, &pb.VersionTally{Epoch: v.number.Epoch, Counter: v.number.Counter, Subscribers: uint32(v.count)})
 	}
-	return out
+	return out, t.takeSessionChanges(out, limit)
 }
 
 // Propagation of a service's views; false: none are published here.
@@ -186,8 +197,10 @@ func (s *Server) Propagation(service string) (budget.Report, bool) {
 }
 
 func (s *Server) propagationLocked(service string, t *topic) budget.Report {
+	missing := s.sessions[service].disconnected(s.now())
 	return budget.Report{
 		Service: service, Published: t.newest.Version, Callers: t.callers,
+		Disconnected: missing.Callers, ExpectedWithin: missing.For,
 		Latency: slices.Clone(t.ledger.Latency[:]), Promises: t.ledger.Judge(s.now()),
 	}
 }
@@ -213,6 +226,7 @@ const namedBehind = 5
 func (s *Server) Missed() map[string]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.expireLocked()
 	out := map[string]string{}
 	now := s.now()
 	for name, t := range s.topics {
@@ -256,6 +270,12 @@ func (s *Server) behindTextLocked(t *topic, now time.Duration) string {
 		n += behind
 		at, _ := t.ledger.Since(h.owes)
 		all = append(all, late{who, now - at})
+	}
+	var missing routing.Pickers
+	if s.sessions[t.name].addStale(&missing, last, now); missing.Callers > 0 {
+		n += missing.Callers
+		at, _ := t.ledger.Since(budget.Number{Epoch: last.Epoch, Counter: last.Counter - 1})
+		all = append(all, late{fmt.Sprintf("%d disconnected", missing.Callers), now - at})
 	}
 	if n == 0 {
 		return "; nobody is behind now"

@@ -25,20 +25,20 @@ type Doors struct {
 	Population int
 	// Share is how many one door admits in ten seconds.
 	Share int
+	// Floor is the minimum admission rate of the region.
+	Floor admission.Floor
 }
 
 // Equal says whether nothing is to be told anew.
 func (d Doors) Equal(o Doors) bool {
-	return d.Population == o.Population && d.Share == o.Share && slices.Equal(d.Relays, o.Relays)
+	return d.Population == o.Population && d.Share == o.Share && d.Floor == o.Floor && slices.Equal(d.Relays, o.Relays)
 }
 
-// perSubscriber is how much time one more subscriber of a door adds to that over
-// which all of them spread their return, which is at most a window.
-const perSubscriber = time.Millisecond
-
-// spread is over how long those whose streams end at once come back.
+// spread is the reconnect jitter: the time the region needs to admit one server's subscribers.
+// It is capped at one window, beyond which servers assign retry times.
 func (d Doors) spread() time.Duration {
-	return min(admission.Window, time.Duration(d.Population/(len(d.Relays)+1))*perSubscriber)
+	perServer := d.Population / max(1, len(d.Relays))
+	return min(admission.Window, admission.TimeToAdmit(perServer, d.Floor.Limit(d.Population)))
 }
 
 func (d Doors) proto(role string) *pb.Doors {
@@ -47,7 +47,7 @@ func (d Doors) proto(role string) *pb.Doors {
 		out.Spread = durationpb.New(d.spread())
 	}
 	if role == RoleRelay {
-		out.Population, out.Share = uint32(d.Population), uint32(d.Share)
+		out.Population, out.Share, out.Floor = uint32(d.Population), uint32(d.Share), uint32(d.Floor)
 	}
 	return out
 }
@@ -67,12 +67,13 @@ func (s *Server) Doors() Doors {
 	return s.doors
 }
 
-// Remember has so many subscribers known until they were not seen for an hour.
-func (s *Server) Remember(population int) {
+// Remember restores the previous leader's [Server.Population] and [Server.SessionCounts].
+func (s *Server) Remember(population int, sessions map[string]int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.population = admission.Remembered(population, s.now())
 	s.countLocked()
+	s.inheritLocked(sessions)
 }
 
 // Connected is how many subscribers are connected here, relays apart.
@@ -90,6 +91,9 @@ func (s *Server) Admissions() (in, refused [2]uint64) {
 	return s.gate.in, s.gate.refused
 }
 
+// minBroadcastSpread is the jitter below which changes are not worth a message to every subscriber.
+const minBroadcastSpread = 250 * time.Millisecond
+
 func (s *Server) doorsLocked(d Doors) {
 	s.gate.Lock()
 	if s.gate.rule != nil && d.Share > 0 {
@@ -99,7 +103,12 @@ func (s *Server) doorsLocked(d Doors) {
 	if d.Equal(s.doors) {
 		return
 	}
-	all := !slices.Equal(d.Relays, s.doors.Relays) || d.spread() > 2*s.doors.spread() || 2*d.spread() < s.doors.spread()
+	// Compare with the last broadcast, so that gradual growth also reaches early subscribers.
+	spread := max(d.spread(), minBroadcastSpread)
+	all := !slices.Equal(d.Relays, s.doors.Relays) || spread > 2*s.sentSpread || 2*spread < s.sentSpread
+	if all {
+		s.sentSpread = spread
+	}
 	s.doors = d
 	for _, sub := range s.subscribers {
 		if sub.open && (all || sub.relays()) {
@@ -115,7 +124,7 @@ func (s *Server) countLocked() {
 	if s.cfg.Relay {
 		return
 	}
-	d := Doors{}
+	d := Doors{Floor: s.cfg.Floor}
 	doors := 1
 	for _, sub := range s.relays {
 		if doors++; sub.state.GetAddress() != "" {
@@ -128,7 +137,7 @@ func (s *Server) countLocked() {
 	if grown := d.Population - s.doors.Population; grown >= 0 && grown < s.doors.Population/20 {
 		d.Population = s.doors.Population // a small change is not told each time
 	}
-	d.Share = admission.Share(d.Population, doors)
+	d.Share = d.Floor.Share(d.Population, doors)
 	s.doorsLocked(d)
 }
 
@@ -280,7 +289,7 @@ func (s *Server) Wanted() []string {
 	return out
 }
 
-// Tallies are what a relay tells of all services.
+// Tallies returns a relay's report for all services. Each session change is returned once.
 func (s *Server) Tallies() (out []*pb.ServiceTally) {
 	s.mu.Lock()
 	names := make([]string, 0, len(s.topics))
@@ -289,8 +298,10 @@ func (s *Server) Tallies() (out []*pb.ServiceTally) {
 	}
 	s.mu.Unlock()
 	slices.Sort(names)
+	limit := maxSessionChanges
 	for _, name := range names {
-		out = append(out, s.Tally(name))
+		tally, changes := s.tally(name, limit)
+		out, limit = append(out, tally), limit-changes
 	}
 	return out
 }

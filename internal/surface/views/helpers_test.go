@@ -96,6 +96,7 @@ type raw struct {
 	t testing.TB
 	pb.SubscriptionService_SubscribeClient
 	epoch view.Epoch
+	crash func() // ends the stream without closing it cleanly
 }
 
 func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello *pb.SubscribeHello) *raw {
@@ -109,7 +110,7 @@ func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello 
 	if hello == nil {
 		hello = &pb.SubscribeHello{Name: name[strings.Index(name, "/")+1:], Session: "s1", Library: "test 1", Features: views.Features()}
 	}
-	r := &raw{t: t, SubscriptionService_SubscribeClient: stream}
+	r := &raw{t: t, SubscriptionService_SubscribeClient: stream, crash: cancel}
 	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}})
 	return r
 }

@@ -8,8 +8,8 @@ import (
 
 // collector reads the server when it is asked.
 type collector struct {
-	s                                        *Server
-	latency, callers, behind, streams, waits *prometheus.Desc
+	s                                                      *Server
+	latency, callers, behind, streams, waits, disconnected *prometheus.Desc
 }
 
 // Collector has what is measured of propagation, for /metrics.
@@ -18,18 +18,19 @@ func (s *Server) Collector() prometheus.Collector {
 		return prometheus.NewDesc("fairlead_views_"+name, help, labels, nil)
 	}
 	return &collector{
-		s:       s,
-		latency: desc("propagation_seconds", "From the publication of a view to its acknowledgement by each caller that held the one before, by kind of change.", "kind"),
-		callers: desc("callers", "Callers that route by a service's view and are connected, here or at a relay.", "service"),
-		behind:  desc("callers_behind", "Those of them that have not acknowledged the newest version.", "service"),
-		streams: desc("streams", "Subscribers that are connected here."),
-		waits:   desc("shed_window_seconds", "How long what takes no traffic from trouble waits, where that is longer than it should; 0 is not."),
+		s:            s,
+		latency:      desc("propagation_seconds", "From the publication of a view to its acknowledgement by each caller that held the one before, by kind of change.", "kind"),
+		callers:      desc("callers", "Callers that route by a service's view and are connected, here or at a relay.", "service"),
+		behind:       desc("callers_behind", "Those of them that have not acknowledged the newest version.", "service"),
+		disconnected: desc("callers_disconnected", "Subscribers that lost their connection and count as stale.", "service"),
+		streams:      desc("streams", "Subscribers that are connected here."),
+		waits:        desc("shed_window_seconds", "How long what takes no traffic from trouble waits, where that is longer than it should; 0 is not."),
 	}
 }
 
 // Describe is part of prometheus.Collector.
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.latency, c.callers, c.behind, c.streams, c.waits} {
+	for _, d := range []*prometheus.Desc{c.latency, c.callers, c.behind, c.streams, c.waits, c.disconnected} {
 		ch <- d
 	}
 }
@@ -49,6 +50,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		if t.newest == nil {
 			continue
 		}
+		gauge(c.disconnected, float64(c.s.sessions[name].absent()), name)
 		held := t.tallyLocked()
 		gauge(c.callers, float64(held.subscribers), name)
 		gauge(c.behind, float64(held.subscribers-held.reached(budget.NumberOf(t.newest.Version))), name)

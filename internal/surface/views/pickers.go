@@ -3,9 +3,7 @@ package views
 import (
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/budget"
 	"github.com/fairlead-platform/fairlead/internal/routing"
@@ -16,49 +14,18 @@ import (
 // told by these, not by its view.
 const roleGateway = "gateway"
 
-// departed is what a subscriber held that left: it may pick by that still, and
-// be back in a moment.
-type departed struct {
-	who     string
-	applied budget.Number // zero is nothing
-	tally   tally         // of a relay
-	left    time.Duration
-}
-
-// departLocked remembers what a subscriber held of a service as it leaves.
-func (s *Server) departLocked(h *holding) {
-	sub, t, now := h.sub, h.topic, s.now()
-	if !h.listed || sub.role == roleGateway {
-		return
-	}
-	if now-t.swept > routing.Grace { // and not at each: when many leave, they leave at once
-		maps.DeleteFunc(t.departed, func(_ string, d departed) bool { return now-d.left > routing.Grace })
-		t.swept = now
-	}
-	if t.departed == nil {
-		t.departed = map[string]departed{}
-	}
-	t.departed[sub.key()] = departed{who: sub.who(), applied: budget.NumberOf(h.applied), tally: h.tally, left: now}
-}
-
-// MayPick are the callers who may still pick one of the instances of a service by
-// the views that they hold: who is connected and has not acknowledged the first
-// view without them, or a later one, those of relays by their sums, relays that
-// themselves pass an earlier one on, and who left less than a grace ago. Gateways
-// are not among them.
-func (s *Server) MayPick(of string, instances []string) routing.Pickers {
+// MayPick returns the callers whose views may still name one of the instances. Connected callers
+// count until they acknowledge a view without them, for at most routing.Grace. Disconnected callers
+// count until they return or their expected readmission time has passed. Gateways are not included.
+func (s *Server) MayPick(of string, instances []string) (p routing.Pickers) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	t, now := s.topics[of], s.now()
-	if all := s.population.Known(); all > s.connectedLocked() && now-s.since < routing.Grace {
-		why := fmt.Sprintf("callers that have not come back since control began to lead, of %d that there were", all)
-		return routing.Pickers{Why: why, For: s.since + routing.Grace - now}
+	t, sessions, now := s.topics[of], s.sessions[of], s.now()
+	if len(instances) == 0 {
+		return p
 	}
-	if t == nil || len(instances) == 0 {
-		return routing.Pickers{}
-	}
-	if t.newest == nil {
-		if p := t.lacking(budget.Number{Epoch: ^uint64(0)}, now); p.Nobody() {
+	if t == nil || t.newest == nil {
+		if sessions.disconnected(now).Nobody() && (t == nil || t.lacking(anyVersion).Nobody()) {
 			return p
 		}
 		return routing.Pickers{Why: "callers, who hold a view from before any that is published yet"}
@@ -67,17 +34,22 @@ func (s *Server) MayPick(of string, instances []string) routing.Pickers {
 	if !out {
 		return routing.Pickers{Why: "the view, which names it still"}
 	}
-	left := since.At + routing.Grace - now
-	if left <= 0 {
-		return routing.Pickers{}
+	version, until := budget.NumberOf(since.View.Version), since.At+routing.Grace
+	if sessions != nil {
+		until = max(until, sessions.catchUpUntil)
 	}
-	p := t.lacking(budget.NumberOf(since.View.Version), now)
-	p.For = left
+	if now < until {
+		p = t.lacking(version)
+		p.For = until - now
+	}
+	sessions.addStale(&p, version, now)
+	p.Among += sessions.absent()
+	p.Extended = !p.Nobody() && now >= since.At+routing.Grace
 	return p
 }
 
-// lacking are those who may pick by a view from before a number.
-func (t *topic) lacking(n budget.Number, now time.Duration) (p routing.Pickers) {
+// lacking returns the connected callers that may be using a view older than n.
+func (t *topic) lacking(n budget.Number) (p routing.Pickers) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p.Among = t.holders.count
@@ -92,16 +64,6 @@ func (t *topic) lacking(n budget.Number, now time.Duration) (p routing.Pickers) 
 			p.Add(behind, func() string { return fmt.Sprintf("%d at %s", behind, h.sub.who()) })
 		case before && (t.newest != nil || !h.applied.Zero()):
 			p.Add(1, h.sub.who)
-		}
-	}
-	for _, d := range t.departed {
-		if now-d.left > routing.Grace {
-			continue
-		}
-		if behind := d.tally.subscribers - d.tally.reached(n); behind > 0 {
-			p.Add(behind, func() string { return fmt.Sprintf("%d at %s, which left", behind, d.who) })
-		} else if d.tally.subscribers == 0 && d.applied != (budget.Number{}) && d.applied.Before(n) {
-			p.Add(1, func() string { return d.who + ", which left" })
 		}
 	}
 	return p

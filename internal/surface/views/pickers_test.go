@@ -1,7 +1,6 @@
 package views_test
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -60,13 +59,11 @@ func TestWhoLeftAMomentAgoMayPickByWhatItHeldUntilItIsBackOrTheTimeHasPassed(t *
 	c := dial()
 	web := subscribe(t, c, "service/web", nil).welcome().holding(one)
 	eventually(t, "it holds it", func() bool { return holders(s, "a") == "web 1/1 current" })
-	if err := web.CloseSend(); err != nil {
-		t.Fatal(err)
-	}
+	web.crash()
 	eventually(t, "it left", func() bool { return s.Connected() == 0 })
 	clock.move(10 * time.Second)
 	s.Publish(two, view.Removes)
-	if got := mayPick(s); got != "1 caller (service/web, which left)" {
+	if got := mayPick(s); got != "1 caller (1 of service/web, disconnected)" {
 		t.Errorf("it left ten seconds ago: %s", got)
 	}
 	web = subscribe(t, c, "service/web", nil).welcome().holding(one)
@@ -85,6 +82,11 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 	r := subscribe(t, dial(), "relay-1", nil).welcome().holding(one)
 	tell := func(at ...uint32) { // :: counter-1 → subscribers
 		x := &pb.ServiceTally{Service: "a", Subscribers: 40}
+		if len(at) == 1 {
+			for id := range uint64(40) {
+				x.Joined = append(x.Joined, id)
+			}
+		}
 		for i, n := range at {
 			x.Versions = append(x.Versions, &pb.VersionTally{Epoch: 1, Counter: uint64(i + 1), Subscribers: n})
 		}
@@ -102,7 +104,7 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 	if err := r.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the relay left", func() bool { return mayPick(s) == "1 caller (1 at relay/relay-1, which left)" })
+	eventually(t, "the relay left", func() bool { return mayPick(s) == "40 callers (40 at relay/relay-1, disconnected)" })
 	clock.move(routing.Grace + time.Millisecond)
 	if got := mayPick(s); got != "nobody" {
 		t.Errorf("when the time has passed: %s", got)
@@ -112,29 +114,18 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 func TestUnderANewLeaderThoseWhoAreNotBackYetAreWaitedFor(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, views.Config{Clock: clock.now})
-	s.Remember(7)
-	s.Begin(first)
-	subscribe(t, dial(), "gateway/gw", nil).welcome()
-	s.Publish(published(first, "a", 1, 2), view.Adds)
-	if got := mayPick(s); !strings.HasPrefix(got, "callers that have not come back since control began to lead, of 7") {
-		t.Errorf("at once: %s", got)
+	s.Remember(2, map[string]int{"a": 2})
+	s.Begin(second)
+	current := published(second, "a", 1, 2)
+	s.Publish(current, view.Adds)
+	subscribe(t, dial(), "caller/new", nil).welcome().add("a").applied(current, "")
+	subscribe(t, dial(), "caller/old", nil).welcome().holding(published(first, "a", 1, 3)).applied(current, "")
+	eventually(t, "both acknowledge", func() bool { return holders(s, "a") == "new 2/1 current, old 2/1 current" })
+	p := s.MayPick("a", []string{"i0002"})
+	if p.Callers != 1 {
+		t.Errorf("waiting for %s, want the one subscriber that has not returned", p.Text())
 	}
-	relay := subscribe(t, dial(), "relay-1", nil).welcome()
-	serves := func(n uint32) {
-		relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: "r:1", Subscribers: n}}})
-	}
-	serves(5)
-	eventually(t, "a relay is back, with five", func() bool { return s.Doors().Relays != nil })
-	if got := mayPick(s); !strings.HasPrefix(got, "callers that have not come back") {
-		t.Errorf("with six: %s", got)
-	}
-	serves(6)
-	eventually(t, "all are back", func() bool { return mayPick(s) == "nobody" })
-	s.Remember(9)
-	if got := mayPick(s); got == "nobody" {
-		t.Error("two are missing")
-	}
-	clock.move(routing.Grace)
+	clock.move(p.For)
 	if got := mayPick(s); got != "nobody" {
 		t.Errorf("when the time has passed: %s", got)
 	}

@@ -125,6 +125,7 @@ func (s *Server) rowLocked(sub *subscriber, t *topic, h *holding, now time.Durat
 	out := service.ViewHolder{
 		Role: sub.role, Name: sub.name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.applied, Objection: h.objection,
 		Silent: at.Sub(sub.heard), Missing: sub.missing(), Refused: s.refusedLocked(sub, t, h), Away: awayOf(sub.hello.GetAway()),
+		Session: sub.id, Awaited: s.sessions[h.topic.name].awaited(sub.id, now),
 	}
 	if t != nil && t.newest != nil {
 		if out.Current = t.newest.Version == h.applied; !out.Current {
@@ -151,7 +152,7 @@ func (s *Server) Roster(wanted *pb.RosterWanted) *pb.Roster {
 		out.Entries = append(out.Entries, &pb.RosterEntry{
 			Role: r.Role, Name: r.Name, Library: r.Library, Epoch: r.Version.Epoch, Counter: r.Version.Counter, Connected: r.Connected,
 			BehindMs: uint64(r.Behind.Milliseconds()), SilentMs: uint64(r.Silent.Milliseconds()), Objection: r.Objection, Missing: r.Missing,
-			Away: awayProto(r.Away), RefusedMs: uint64((r.Refused + time.Millisecond - 1).Milliseconds()),
+			Session: r.Session, Away: awayProto(r.Away), RefusedMs: uint64((r.Refused + time.Millisecond - 1).Milliseconds()),
 		})
 	}
 	return out
@@ -172,6 +173,7 @@ func (s *Server) rosterLocked(sub *subscriber, m *pb.Roster) error {
 			Role: e.GetRole(), Name: e.GetName(), Via: sub.name, Library: e.GetLibrary(), Connected: e.GetConnected(),
 			Behind: millis(e.GetBehindMs()), Silent: millis(e.GetSilentMs()), Objection: e.GetObjection(), Missing: e.GetMissing(),
 			Refused: millis(e.GetRefusedMs()), Away: awayOf(e.GetAway()),
+			Session: e.GetSession(), Awaited: s.sessions[m.GetService()].awaited(e.GetSession(), s.now()),
 		}
 		if e.GetCounter() > 0 {
 			row.Version = s.version(budget.Number{Epoch: e.GetEpoch(), Counter: e.GetCounter()})

@@ -48,6 +48,8 @@ type Config struct {
 	// has left and there is no view of it; nil need not know. It calls nothing of the
 	// server.
 	Left func(service string)
+	// Floor is the minimum admission rate of the region. Relays receive it from the leader.
+	Floor admission.Floor
 	// Unlimited lets everyone in at once, however many come.
 	Unlimited bool
 	// Beat is how often one is sent; zero means 1 s. Where there are many
@@ -84,7 +86,6 @@ type Server struct {
 	mu          sync.RWMutex
 	leads       bool
 	epoch       view.Epoch
-	since       time.Duration // when views began to be published here
 	region      string
 	topics      map[string]*topic      // :: service → its views
 	subscribers map[string]*subscriber // :: key → its newest stream, open or not
@@ -94,7 +95,10 @@ type Server struct {
 	relaysOpen  int                    // of them
 	relays      map[string]*subscriber // :: name → one that is connected and said how it is
 	population  admission.Population
+	sessions    map[string]*sessions // by service; empty at a relay
+	wave        *wave                // the latest one
 	doors       Doors
+	sentSpread  time.Duration // the jitter last sent to all subscribers
 	leaving     *leaving      // nil: subscribers are served
 	began       time.Time     // what durations are counted from
 	shed        time.Duration // how long the rest waits, where that is longer than it should
@@ -126,8 +130,9 @@ func New(cfg Config) *Server {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	s := &Server{cfg: cfg, relays: map[string]*subscriber{}, topics: map[string]*topic{}, subscribers: map[string]*subscriber{}, gone: map[string][]string{}, asks: map[uint64]*ask{}, began: cfg.Clock()}
+	s.sessions = map[string]*sessions{}
 	if !cfg.Unlimited {
-		s.gate.rule = admission.New(admission.Floor)
+		s.gate.rule = admission.New(cfg.Floor.Limit(0))
 	}
 	return s
 }
@@ -172,9 +177,6 @@ func (s *Server) Begin(e view.Epoch) {
 			s.emptyLocked(name, t)
 		}
 	}
-	if !s.leads {
-		s.since = s.now()
-	}
 	s.leads, s.epoch = true, e
 	for _, sub := range s.subscribers {
 		sub.stir()
@@ -215,7 +217,7 @@ func (s *Server) publish(v *view.Service, digest view.Digest, nature view.Nature
 	if admits {
 		s.admitLocked(t)
 	}
-	t.ledger.Publish(budget.NumberOf(v.Version), nature, t.callers, now)
+	t.ledger.Publish(budget.NumberOf(v.Version), nature, t.callers+s.sessions[v.Name].absent(), now)
 	stirred = make([]*subscriber, 0, t.holders.count)
 	for h := range t.holders.all() {
 		if h.queueLocked(nature.Urgent(), now) {
@@ -266,6 +268,8 @@ func (s *Server) End() {
 	clear(s.topics)
 	clear(s.subscribers)
 	clear(s.gone)
+	clear(s.sessions)
+	s.wave = nil
 }
 
 // retireLocked counts on what was measured of a service that is dropped.
@@ -278,7 +282,7 @@ func (s *Server) retireLocked(t *topic) {
 func (s *Server) topicLocked(service string) *topic {
 	t := s.topics[service]
 	if t == nil {
-		t = &topic{frames: map[frameKey]*frame{}, barred: map[*subscriber]struct{}{}}
+		t = &topic{name: service, frames: map[frameKey]*frame{}, barred: map[*subscriber]struct{}{}}
 		s.topics[service] = t
 	}
 	return t

@@ -60,6 +60,10 @@ type subscriber struct {
 	stirred  time.Duration      // when it was given something while it had nothing to send; 0 is not
 	sending  atomic.Int64       // since when it sends a view, as a time.Duration; 0 is not
 
+	id      uint64      // see sessionID
+	closing atomic.Bool // it half-closed the stream and will not reconnect
+	wave    *wave       // set when the stream ends, if it or its subscribers are expected back
+
 	once    sync.Once
 	refusal *pb.FollowRefusal // why it was ended from here, written before cancel
 }
@@ -86,6 +90,9 @@ type holding struct {
 	objection string
 	owes      budget.Number // what came after it is to be acknowledged
 	tally     tally         // a relay's, of its subscribers
+
+	relayed  map[uint64]int // for a relay's subscription: its connections by session ID
+	reported bool           // at a relay: the leader has been sent this session
 }
 
 // Subscribe serves one subscriber until either side ends it.
@@ -160,6 +167,7 @@ func (sub *subscriber) read(greeted chan<- struct{}) error {
 	for {
 		m, err := sub.stream.Recv()
 		if err != nil {
+			sub.closing.Store(errors.Is(err, io.EOF))
 			return err
 		}
 		if err := sub.s.obey(sub, m); err != nil {
@@ -211,6 +219,7 @@ func (s *Server) enter(sub *subscriber, hello *pb.SubscribeHello) {
 	}
 	s.forgetLocked(now)
 	s.replaceLocked(sub)
+	sub.id = sessionID(sub.key())
 	sub.open, sub.claims = true, hello.GetHoldsNothing()
 	sub.several = slices.Contains(hello.GetFeatures(), featureSeveral)
 	s.open++
@@ -265,6 +274,11 @@ func (s *Server) leave(sub *subscriber) {
 func (s *Server) releaseLocked(sub *subscriber) {
 	sub.open, sub.urgent, sub.rest, sub.refused, sub.asks = false, nil, nil, nil, nil
 	sub.stirred = 0
+	if sub.relays() {
+		sub.wave = s.joinWaveLocked(int(min(sub.state.GetSubscribers(), mostAtRelay)))
+	} else if !sub.closing.Load() {
+		sub.wave = s.joinWaveLocked(1)
+	}
 	s.open--
 	if sub.relays() {
 		s.relaysOpen--
@@ -276,12 +290,11 @@ func (s *Server) releaseLocked(sub *subscriber) {
 	s.unaskLocked(sub)
 	for name, h := range sub.holds {
 		h.sent = nil
-		s.departLocked(h)
 		s.unlistLocked(name, h)
 	}
 }
 
-// unlistLocked has nothing more sent of a service. Who leaves owes nothing.
+// unlistLocked has nothing more sent of a service.
 func (s *Server) unlistLocked(service string, h *holding) {
 	t := h.topic
 	if h.listed {
@@ -427,7 +440,6 @@ func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
 	if !h.listed {
 		sub.joinLocked(t, h)
 		t.holders.add(h)
-		delete(t.departed, sub.key())
 	}
 	if h.queueLocked(false, s.now()) {
 		sub.stir()

@@ -16,17 +16,19 @@ type topic struct {
 	// server's lock is held for reading.
 	mu sync.Mutex
 
-	newest   *view.Service
-	digest   view.Digest   // of newest
-	at       time.Duration // when newest was published
-	recent   []retained    // the newest is last
-	frames   map[frameKey]*frame
-	holders  holders
-	barred   map[*subscriber]struct{} // that hold nothing, by its policy
-	ledger   budget.Ledger
-	callers  int                 // who routes by it: subscribers, and those of relays
-	departed map[string]departed // :: key of who left a moment ago → what it held
-	swept    time.Duration       // when those who left long ago were taken from it
+	name    string
+	newest  *view.Service
+	digest  view.Digest   // of newest
+	at      time.Duration // when newest was published
+	recent  []retained    // the newest is last
+	frames  map[frameKey]*frame
+	holders holders
+	barred  map[*subscriber]struct{} // that hold nothing, by its policy
+	ledger  budget.Ledger
+	callers int // who routes by it: subscribers, and those of relays
+
+	// At a relay, the IDs of sessions whose end has not been reported to the leader yet.
+	closed, lost []uint64
 }
 
 type retained struct {

@@ -5,12 +5,13 @@
 package fairleadv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -116,7 +117,8 @@ func (UnimplementedViewServiceHandler) Follow(context.Context, *connect.BidiStre
 
 // SubscriptionServiceClient is a client for the fairlead.v1.SubscriptionService service.
 type SubscriptionServiceClient interface {
-	// Subscribe stays open. The first message up is Hello.
+	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
+	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
 	Subscribe(context.Context) *connect.BidiStreamForClient[v1.SubscribeRequest, v1.SubscribeResponse]
 }
 
@@ -152,7 +154,8 @@ func (c *subscriptionServiceClient) Subscribe(ctx context.Context) *connect.Bidi
 
 // SubscriptionServiceHandler is an implementation of the fairlead.v1.SubscriptionService service.
 type SubscriptionServiceHandler interface {
-	// Subscribe stays open. The first message up is Hello.
+	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
+	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
 	Subscribe(context.Context, *connect.BidiStream[v1.SubscribeRequest, v1.SubscribeResponse]) error
 }
 

@@ -1,0 +1,158 @@
+package relay_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// region is a control plane, relays and subscribers of service "a", in virtual time.
+type region struct {
+	net     *wires
+	control *control
+	relays  []*running
+	clients []*caller
+}
+
+func newRegion(t *testing.T, floor, relays, clients int) *region {
+	r := &region{net: &wires{at: map[string]*bufconn.Listener{}, floor: floor}}
+	r.control = r.net.controlling(t, "control", first)
+	r.control.Publish(published(first, "a", 1, 2), view.Adds)
+	for i := range relays {
+		r.relays = append(r.relays, r.net.relaying(t, fmt.Sprint("relay-", i), t.TempDir(), "control"))
+	}
+	time.Sleep(time.Second)
+	for range clients {
+		r.addClient(t)
+	}
+	for r.stale(first, 1) > 0 {
+		time.Sleep(time.Second)
+	}
+	time.Sleep(11 * time.Second) // empty the admission window
+	return r
+}
+
+func (r *region) addClient(t *testing.T) {
+	c := r.net.calling(t, fmt.Sprint("c", len(r.clients)), "/dev/null/no-cache", resolver.RelaysFirst, "control")
+	c.Want([]string{"a"})
+	r.clients = append(r.clients, c)
+}
+
+func (r *region) restartRelay(t *testing.T) {
+	old := r.relays[0]
+	old.stop()
+	r.relays[0] = r.net.relaying(t, old.address, old.folder, "control")
+	synctest.Wait()
+}
+
+func (r *region) stale(e view.Epoch, counter uint64) int {
+	return len(slices.DeleteFunc(slices.Clone(r.clients), func(c *caller) bool { return c.holds("a", e, counter) }))
+}
+
+// withdraw removes an instance from the view and returns how long its stop has to wait. It fails
+// the test if the stop is allowed while a client is stale, or is delayed after none is.
+func (r *region) withdraw(t *testing.T, e view.Epoch) time.Duration {
+	t.Helper()
+	r.control.Publish(published(e, "a", 2, 1), view.Withdraws)
+	began, lastStale := time.Now(), time.Now()
+	for !r.control.MayPick("a", []string{"a0001"}).Nobody() {
+		if r.stale(e, 2) > 0 {
+			lastStale = time.Now()
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	if n := r.stale(e, 2); n > 0 {
+		t.Errorf("the stop is allowed after %s with %d stale clients", time.Since(began), n)
+	}
+	if delay := time.Since(lastStale); delay > time.Second {
+		t.Errorf("the stop was delayed by %s after the last client was updated", delay)
+	}
+	return time.Since(began)
+}
+
+func TestReconnect_300ClientsReturnWithin15Seconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRegion(t, 0, 2, 300)
+		r.restartRelay(t)
+		if took := r.withdraw(t, first); took > 15*time.Second {
+			t.Errorf("reconnecting took %s", took)
+		}
+	})
+}
+
+func TestReconnect_ClientsOfDeadRelayCountAsStale(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRegion(t, 15, 2, 60)
+		r.restartRelay(t)
+		for range 2 { // new clients must not be mistaken for the missing ones
+			r.addClient(t)
+		}
+		r.withdraw(t, first)
+		report, _ := r.control.Propagation("a")
+		if p := report.Promises[0]; !p.Missed() || p.Due < 60 {
+			t.Errorf("%d of %d acknowledgements were in time, want a missed objective over all clients", p.InTime, p.Due)
+		}
+	})
+}
+
+func TestReconnect_ClosedClientDoesNotDelayStops(t *testing.T) {
+	for relays := range 2 {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRegion(t, 0, relays, 3)
+			r.clients[0].stop()
+			r.clients = r.clients[1:]
+			r.withdraw(t, first)
+		})
+	}
+}
+
+func TestReconnect_NewLeaderWaitsForPreviousSubscribers(t *testing.T) {
+	for relays := range 2 {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRegion(t, 10, relays, 40)
+			population, sessions := r.control.Population(), r.control.SessionCounts()
+			r.control.stop()
+			r.control = r.net.controlling(t, "control", second)
+			r.control.Remember(population, sessions)
+			if p := r.control.MayPick("other", []string{"x"}); !p.Nobody() {
+				t.Errorf("a service without subscribers waits for %s", p.Text())
+			}
+			r.withdraw(t, second)
+		})
+	}
+}
+
+func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
+	for relays, address := range []string{"control", "relay-0"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRegion(t, 0, relays, 1)
+			conn, err := grpc.NewClient("passthrough:///"+address, r.net.dial("caller", "x")...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			streamingOn(t.Context(), t, conn, "x", nil).holding(published(first, "a", 1, 2))
+			time.Sleep(time.Second)
+			conn.Close()
+			time.Sleep(time.Second)
+			r.control.Publish(published(first, "a", 2, 1), view.Withdraws)
+			for _, want := range []int{1, 0} {
+				time.Sleep(10 * time.Second)
+				missed := r.control.Missed()
+				report, _ := r.control.Propagation("a")
+				p := r.control.MayPick("a", []string{"a0001"})
+				if report.Disconnected != want || p.Callers != want || len(missed) != want {
+					t.Errorf("at %s: %d disconnected, %d awaited, alerts %q; want %d of each",
+						address, report.Disconnected, p.Callers, missed, want)
+				}
+			}
+		})
+	}
+}
