@@ -7,6 +7,12 @@ BENCHED := . ./backend ./relay ./reverseproxy
 export GOFLAGS := -buildvcs=false
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 
+# CONTRIBUTING.md describes the test tiers. Tests mostly wait, so run two for each CPU.
+JOBS ?= $(shell echo $$((2 * $$(nproc))))
+GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
+ALL_TAGS := integration,slow,privileged
+CRASHPOINTS := ./internal/control/crashpoints
+
 .PHONY: build
 build: ## build bin/fairlead (the default)
 	@mkdir -p bin
@@ -17,19 +23,29 @@ demo: build ## build, start everything, deploy, send requests through a new revi
 	@scripts/demo.sh
 
 .PHONY: test
-test: ## install what the tests need beyond Go, then run every test, all but most crash points with the race detector
-	@scripts/deps.sh test
-	go test -race -timeout 15m $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
-	go test -race -timeout 20m ./e2e  # alone: dozens of processes that keep the times that their users are promised
-	go test -race -timeout 15m ./internal/control/crashpoints -pairs=none -run '^TestA|/^(deploy|delete)$$'
-	go test -timeout 15m ./internal/control/crashpoints
+test: ## run the fast tests, which need only Go and no privileges
+	$(GOTEST) ./...
+
+.PHONY: test-integration
+test-integration: ## run tests with the race detector, PostgreSQL and single crash points
+	@scripts/deps.sh integration
+	$(GOTEST) -tags integration -race -skip '^TestCrashpoints$$' ./...
+	$(GOTEST) -tags integration -run '^TestCrashpoints$$' $(CRASHPOINTS)
+
+.PHONY: test-all
+test-all: test-integration ## run every test, including slow ones and those that need root
+	@scripts/deps.sh all
+	$(GOTEST) -tags $(ALL_TAGS) $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
+	$(GOTEST) -tags $(ALL_TAGS) ./e2e
+	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -pairs=sample
+	$(GOTEST) -tags $(ALL_TAGS) -race -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: lint
 lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
 	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)); \
 	  if [ -n "$$bad" ]; then echo "not gofumpt'ed (run: make format):"; echo "$$bad"; exit 1; fi
-	go vet ./...
-	$(TOOL) staticcheck ./...
+	go vet -tags $(ALL_TAGS) ./...
+	$(TOOL) staticcheck -tags $(ALL_TAGS) ./...
 	cd bench && go vet $(BENCHED) && go tool -modfile=../tools/go.mod staticcheck $(BENCHED)
 	$(TOOL) buf lint
 	$(TOOL) buf breaking --against api/image.binpb
@@ -53,12 +69,12 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 	cd bench && go run . $(BENCH)
 
 .PHONY: soak
-soak: ## deploy 1,000 and 100 times under load with everything killed in rotation (SOAK=1000x200ms,100x3s); a short form runs in make test
-	go test ./e2e -count=1 -run 'TestDeploysInARow' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
+soak: ## deploy 1,000 and 100 times under load with everything killed in rotation (SOAK=1000x200ms,100x3s); a short form runs in make test-all
+	go test -tags slow ./e2e -count=1 -run 'TestDeploysInARow' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
 
 .PHONY: crashpoints
-crashpoints: ## try all pairs of faults at the controller's calls, one shard of 40 (SHARD=0/40 to 39/40); singles and a sample run in make test
-	FAIRLEAD_SHARD=$${SHARD:-0/40} go test ./internal/control/crashpoints -count=1 -run Crashpoints -pairs=all -timeout 30m
+crashpoints: ## try all pairs of faults at the controller's calls, one shard of 40 (SHARD=0/40 to 39/40); singles and a sample run in make test-all
+	FAIRLEAD_SHARD=$${SHARD:-0/40} go test -tags integration $(CRASHPOINTS) -count=1 -run Crashpoints -pairs=all -timeout 30m
 
 .PHONY: mutants
 mutants: ## take each rule of deployments out of the code in turn, and see that its test fails (RULE=words tries some)
@@ -74,4 +90,4 @@ clean: ## remove what was built
 
 .PHONY: help
 help: ## print this help
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)

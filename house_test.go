@@ -90,7 +90,7 @@ type listed struct {
 
 func packages(t *testing.T) []listed {
 	t.Helper()
-	out, err := exec.Command("go", "list", "-json=ImportPath,Dir,Doc,Imports,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
+	out, err := exec.Command("go", "list", "-tags=integration,slow,privileged", "-json=ImportPath,Dir,Doc,Imports,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
 	if err != nil {
 		t.Fatalf("cannot list packages: %v", err)
 	}
@@ -179,7 +179,7 @@ func TestNoTestIsSkipped(t *testing.T) {
 				t.Fatal(err)
 			}
 			if bytes.Contains(text, []byte("t.Skip")) {
-				t.Errorf("%s/%s skips a test: make it say what is missing and fail", p.ImportPath, f)
+				t.Errorf("%s/%s skips a test: use a tier's build tag instead", p.ImportPath, f)
 			}
 		}
 	}

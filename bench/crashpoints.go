@@ -11,18 +11,18 @@ import (
 // leastCases of the crash points that two cores try in a minute.
 const leastCases = 2000
 
-// benchCrashpoints runs the harness as CI does and counts its cases.
+// benchCrashpoints runs the harness as `make test-all` does and counts its cases.
 func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	const pkg = "./internal/control/crashpoints"
 	// Compiling is no part of the figure.
-	if _, err := output1(ctx, "..", "go", "test", "-count=1", "-run", "^$", pkg); err != nil {
+	if _, err := output1(ctx, "..", "go", "test", "-tags=integration", "-count=1", "-run", "^$", pkg); err != nil {
 		return nil, err
 	}
-	args := []string{"test", "-count=1", "-run", "^TestCrashpoints$", "-v", "-timeout", "30m"}
+	args := []string{"test", "-tags=integration", "-count=1", "-run", "^TestCrashpoints$", "-v", "-timeout", "30m"}
 	if b.quick {
 		args = append(args, pkg, "-pairs=none")
 	} else {
-		args = append(args, pkg)
+		args = append(args, pkg, "-pairs=sample")
 	}
 	began := time.Now()
 	out, err := output1(ctx, "..", "go", args...)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs (as root, with apt) or names what `make test` or `make bench` needs
-# beyond Go. Usage: scripts/deps.sh test|bench
+# Installs the programs that a test tier or the benchmarks need. Without root or apt, it prints
+# the missing packages instead. Usage: scripts/deps.sh integration|all|bench
 set -euo pipefail
 
 declare -A package=(
@@ -8,10 +8,12 @@ declare -A package=(
   [sqlite3]=sqlite3 [unshare]=util-linux [mount]=mount [ip]=iproute2 [curl]=curl
   [wrk]=wrk [haproxy]=haproxy [postgres]=postgresql
 )
+integration=(gcc python3 node nginx strace curl postgres)
 case "${1:-}" in
-  test)  need=(gcc python3 node nginx strace sqlite3 unshare mount ip curl postgres) ;;
+  integration) need=("${integration[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 unshare mount ip) ;;
   bench) need=(gcc wrk haproxy sqlite3) ;;
-  *) echo "usage: scripts/deps.sh test|bench" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 
 export PATH="$PATH:/usr/sbin:/sbin"

@@ -15,7 +15,6 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/cli"
 	"github.com/fairlead-platform/fairlead/internal/credential"
 	"github.com/fairlead-platform/fairlead/internal/fault"
 )
@@ -104,31 +103,4 @@ func observed(t *testing.T, register func(*fairleadv1.RegisterRequest) (*fairlea
 		time.Sleep(20 * time.Millisecond) // there is no signal of it
 	}
 	return resp, err
-}
-
-// TestAnInstanceFindsItsServicesIdentityInItsEnvironment, which its host renews.
-func TestAnInstanceFindsItsServicesIdentityInItsEnvironment(t *testing.T) {
-	data := folder(t)
-	r := run(t, up(func(o *cli.UpOptions) { o.Zones = []string{"north"} }), data)
-	api := r.waitFor(`fairlead is up: .*API ([0-9.:]+)`)[1]
-	script := `env | grep ^FAIRLEAD_ >$HOME/env; mv $HOME/env $HOME/told; exec python3 -m http.server "$PORT"`
-	if code, out, errs := fairlead(t, data, "deploy", "web", "--", "sh", "-c", script); code != 0 {
-		t.Fatalf("exit %d: %s%s", code, out, errs)
-	}
-	found, err := filepath.Glob(filepath.Join(data, "host", "host-north", "work", "*", "dir", "told"))
-	if err != nil || len(found) != 1 {
-		t.Fatalf("found %v, %v", found, err)
-	}
-	env := map[string]string{}
-	for _, line := range strings.Split(read(t, found[0]), "\n") {
-		k, v, _ := strings.Cut(line, "=")
-		env[k] = v
-	}
-	if env["FAIRLEAD_PLANE"] != api || env["FAIRLEAD_ZONE"] != "north" || env["FAIRLEAD_INSTANCE"] == "" {
-		t.Errorf("it is told %v", env)
-	}
-	f, err := credential.Open(env["FAIRLEAD_IDENTITY"])
-	if err != nil || f.ID() != "spiffe://fairlead/service/web" || !f.Managed() {
-		t.Fatalf("in %s is %q, managed %v: %v", env["FAIRLEAD_IDENTITY"], f.ID(), f.Managed(), err)
-	}
 }

@@ -1,3 +1,5 @@
+//go:build integration
+
 package daemon
 
 import (
@@ -86,14 +88,6 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 		})
 	}
 }
-
-func controlOn(plane cli.Plane) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Control(ctx, cli.ControlOptions{Process: p, Plane: plane, API: anyPort, Ops: anyPort})
-	}
-}
-
-const controlLine = `control is up: API ([0-9.:]+) and \S+, ops http://([0-9.:]+)/`
 
 func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	t.Parallel()
@@ -239,4 +233,31 @@ func TestUpOnADatabaseIsAloneThere(t *testing.T) {
 		t.Error(err)
 	}
 	run(t, up(onIt), data).waitFor(upLine)
+}
+
+func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) {
+	t.Parallel()
+	server := postgrestest.Start(t)
+	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	a := run(t, controlOn(plane), folder(t))
+	opsA := a.waitFor(controlLine)[2]
+	dataB := folder(t)
+	b := run(t, controlOn(plane), dataB)
+	opsB := b.waitFor(controlLine)[2]
+	ready(t, opsA, 200)
+	ready(t, opsB, 200)
+	if err := server.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	a.waitFor("this control leads no more")
+	saysAll(t, ready(t, opsA, 503), "control: not ready: this control does not lead")
+	saysAll(t, ready(t, opsB, 503), "has not renewed its lease for")
+	if code, _, errs := fairlead(t, dataB, "status", "hello"); code != cli.ExitFailed || !strings.Contains(errs, "known to the leader only") {
+		t.Errorf("exit %d: %s", code, errs)
+	}
+	if err := server.StartAgain(); err != nil {
+		t.Fatal(err)
+	}
+	ready(t, opsA, 200)
+	ready(t, opsB, 200)
 }

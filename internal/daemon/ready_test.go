@@ -11,7 +11,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
 	"github.com/fairlead-platform/fairlead/internal/control"
-	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 )
 
 // ready waits until /readyz answers with the code, and returns what it says.
@@ -88,33 +87,6 @@ func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {
 	saysAll(t, ready(t, ops, 503), "routes of gateway gw-1: not ready: no route table is held and no control is heard", "trust of gateway gw-1: ok", "\nnot ready\n")
 	startControl(t, data, api)
 	saysAll(t, ready(t, ops, 200), "routes of gateway gw-1: ok")
-}
-
-func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) {
-	t.Parallel()
-	server := postgrestest.Start(t)
-	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
-	a := run(t, controlOn(plane), folder(t))
-	opsA := a.waitFor(controlLine)[2]
-	dataB := folder(t)
-	b := run(t, controlOn(plane), dataB)
-	opsB := b.waitFor(controlLine)[2]
-	ready(t, opsA, 200)
-	ready(t, opsB, 200)
-	if err := server.Stop(); err != nil {
-		t.Fatal(err)
-	}
-	a.waitFor("this control leads no more")
-	saysAll(t, ready(t, opsA, 503), "control: not ready: this control does not lead")
-	saysAll(t, ready(t, opsB, 503), "has not renewed its lease for")
-	if code, _, errs := fairlead(t, dataB, "status", "hello"); code != cli.ExitFailed || !strings.Contains(errs, "known to the leader only") {
-		t.Errorf("exit %d: %s", code, errs)
-	}
-	if err := server.StartAgain(); err != nil {
-		t.Fatal(err)
-	}
-	ready(t, opsA, 200)
-	ready(t, opsB, 200)
 }
 
 func TestWhereOthersReachAControl(t *testing.T) {

@@ -176,3 +176,11 @@ func mustSay(t *testing.T, err error, words ...string) {
 		}
 	}
 }
+
+func controlOn(plane cli.Plane) func(context.Context, cli.Process) error {
+	return func(ctx context.Context, p cli.Process) error {
+		return Roles{}.Control(ctx, cli.ControlOptions{Process: p, Plane: plane, API: anyPort, Ops: anyPort})
+	}
+}
+
+const controlLine = `control is up: API ([0-9.:]+) and \S+, ops http://([0-9.:]+)/`

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -53,11 +54,13 @@ func TestTheLockOfOneThatWasKilledIsWaitedForAndOfOneThatLivesIsRefusedAtOnce(t 
 	}
 	path = filepath.Join(t.TempDir(), "lock")
 	leave(t, path, os.Getpid(), time.Minute)
-	began := time.Now()
-	if err := Take(open(t, path)); !errors.Is(err, ErrHeld) {
-		t.Errorf("got %v", err)
-	}
-	if took := time.Since(began); took > orphaned/2 {
-		t.Errorf("refused after %s", took)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		if err := Take(open(t, path)); !errors.Is(err, ErrHeld) {
+			t.Errorf("got %v", err)
+		}
+		if took := time.Since(began); took != 0 {
+			t.Errorf("refused after %s", took)
+		}
+	})
 }

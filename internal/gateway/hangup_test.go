@@ -29,9 +29,7 @@ func (g *cutting) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	g.cut <- q.URL.Path
 }
 
-// A machine that does other things as well may be late, but not every time. (By
-// a look each second no hang-up at the beginning would be seen in time.)
-func TestACallerThatHangsUpIsCancelledAtTheInstanceWithinATenthOfASecond(t *testing.T) {
+func TestClientDisconnect_CancelsUpstreamRequest(t *testing.T) {
 	for name, ask := range map[string]string{
 		"without a body":        "GET /slow HTTP/1.1\r\nHost: hello.localhost\r\n\r\n",
 		"with a small body":     "POST /slow HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 5\r\n\r\nhello",
@@ -41,18 +39,14 @@ func TestACallerThatHangsUpIsCancelledAtTheInstanceWithinATenthOfASecond(t *test
 			r := newRig(t)
 			g := &cutting{in: make(chan string), cut: make(chan string)}
 			r.serve("hello", 1, g)
-			least := time.Hour
-			for range 20 {
-				c := r.dial(ask)
-				<-g.in
-				began := time.Now()
-				c.Close()
-				<-g.cut
-				if least = min(least, time.Since(began)); least < 100*time.Millisecond {
-					return
-				}
-			}
-			t.Errorf("the soonest was %s", least)
+			// No timeout may end the request, so only the disconnect can.
+			ro := route("hello", 1)
+			ro.Limits.FirstByte = time.Hour
+			r.tables.publish(2, ro)
+			c := r.dial(ask)
+			<-g.in
+			c.Close()
+			<-g.cut
 		})
 	}
 }

@@ -18,30 +18,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/service"
 )
 
-func TestARealProgramIsRunByItsNameInThePath(t *testing.T) {
-	r := start(t)
-	r.assign(t, service.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}})
-	in := r.awaitLive(t)
-	if got := get(t, in.GetAddress(), "/"); !strings.Contains(got, "Directory listing") || strings.Contains(got, "<li>") {
-		t.Errorf("its folder is not empty: %s", got)
-	}
-}
-
-func TestAReadyProgramIsSeenAtOnce(t *testing.T) {
-	r := start(t)
-	begun := time.Now()
+func TestStartup_DoesNotWaitForThePeriodicCheck(t *testing.T) {
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.Look = time.Hour })
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
-	in := r.awaitLive(t)
-	seen := time.Now()
-	st, err := os.Stat(fmt.Sprintf("/proc/%d", in.GetPid()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	// From the process's own beginning it has to load, listen and be looked
-	// at; the bound is for a loaded machine, ten times what a quiet one takes.
-	if took := seen.Sub(st.ModTime()); took > time.Second || seen.Sub(begun) > 2*time.Second {
-		t.Errorf("seen %v after its start, %v after the assignment", took, seen.Sub(begun))
-	}
+	r.awaitLive(t)
 }
 
 func TestTheEnvironmentIsCleanAndHoldsWhatWasDeclared(t *testing.T) {

@@ -74,10 +74,8 @@ func (m mutant) noticed() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	args := []string{"test", "-vet=off", "-count=1", "-overlay", overlay, "-run", "^" + strings.ReplaceAll(m.test, "/", "$/") + "$", m.pkg}
+	args := []string{"test", "-vet=off", "-tags=integration,slow", "-count=1", "-overlay", overlay, "-run", "^" + strings.ReplaceAll(m.test, "/", "$/") + "$", m.pkg}
 	switch m.pkg {
-	case inPoints:
-		args = append(args, "-pairs=none")
 	case inService, inLease:
 		args = append(args, "-rapid.nofailfile")
 	}

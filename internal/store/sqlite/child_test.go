@@ -236,3 +236,25 @@ func obey(s *Store) error {
 	}
 	return s.Close()
 }
+
+type obedient struct {
+	*testing.T
+	lines *bufio.Scanner
+	stdin io.Writer
+}
+
+func (c *obedient) expect(want string) {
+	c.Helper()
+	if !c.lines.Scan() || c.lines.Text() != want {
+		c.Fatalf("the child said %q, want %q", c.lines.Text(), want)
+	}
+}
+
+func (c *obedient) say(what, want string) {
+	c.Helper()
+	if _, err := fmt.Fprintln(c.stdin, what); err != nil {
+		c.Fatal(err)
+	}
+	c.Logf("%s", what)
+	c.expect(want)
+}

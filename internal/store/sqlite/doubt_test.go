@@ -1,3 +1,5 @@
+//go:build integration && privileged
+
 package sqlite
 
 import (

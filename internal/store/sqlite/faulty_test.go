@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
-	"path/filepath"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -47,52 +44,6 @@ func (f *faults) writeUntilDone(s *Store, name string) error {
 	return fmt.Errorf("%s was not done in 100 attempts: %v", name, last)
 }
 
-// strace returns the path of strace, which records and injects system calls.
-func strace(t *testing.T) string {
-	t.Helper()
-	path, err := exec.LookPath("strace")
-	if err != nil {
-		t.Fatal("strace is missing: install it (Debian: apt-get install strace)")
-	}
-	return path
-}
-
-func TestAFailedCommitIsLookedUpAndItsAnswerIsTrue(t *testing.T) {
-	for name, inject := range map[string]string{
-		"syncs of the log":      "inject=fdatasync,fsync:error=EIO:when=5+6",
-		"writes of the log":     "inject=pwrite64:error=EIO:when=31+47",
-		"every sync for a time": "inject=fdatasync,fsync:error=EIO:when=2..6",
-	} {
-		t.Run(name, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "store.db")
-			if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
-				t.Fatal(err)
-			}
-			child := command("faulty", path, strace(t), "-f", "-qq", "-o", "/dev/null", "-P", path+"-wal", "-e", inject)
-			lines, _ := startChild(t, child)
-			var refused, unknown int
-			if !lines.Scan() {
-				t.Fatalf("the child said nothing: %v", child.Wait())
-			}
-			if _, err := fmt.Sscanf(lines.Text(), "refused %d unknown %d", &refused, &unknown); err != nil {
-				t.Fatal(err)
-			}
-			if err := child.Wait(); err != nil {
-				t.Fatal(err)
-			}
-			if refused+unknown == 0 {
-				t.Fatal("no commit failed: nothing was tested")
-			}
-			t.Logf("refused %d, unknown %d", refused, unknown)
-			s := mustOpen(t, Options{Path: path})
-			list, sequence, err := s.List(t.Context(), "thing")
-			if err != nil || len(list) != 60 || sequence != 60 {
-				t.Fatalf("%d documents at %d, want each done once: %v", len(list), sequence, err)
-			}
-		})
-	}
-}
-
 // writeOnSlowDisk gives up on a commit that hangs in the disk, and on one that
 // waits behind it: the first is unknown and settled by repeating it, the
 // second was withdrawn.
@@ -118,15 +69,4 @@ func writeOnSlowDisk(s *Store) error {
 		return fmt.Errorf("%d documents at %d: %w", len(list), sequence, err)
 	}
 	return nil
-}
-
-func TestOnlyACommitThatHangsInTheDiskIsUnknown(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "store.db")
-	if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
-		t.Fatal(err)
-	}
-	child := command("slow", path, strace(t), "-f", "-qq", "-o", "/dev/null", "-P", path+"-wal", "-e", "inject=fdatasync,fsync:delay_enter=1500000")
-	if err := child.Run(); err != nil {
-		t.Fatal(err)
-	}
 }

@@ -147,41 +147,6 @@ func countOutside(t *testing.T, path string) (n int) {
 	return n
 }
 
-// TestAFolderLostWithinACommitLeavesThatCommitUnknown has the sync of the log
-// take long, and the folder removed while it lasts.
-func TestAFolderLostWithinACommitLeavesThatCommitUnknown(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "data", "store.db")
-	if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
-		t.Fatal(err)
-	}
-	child := command("obey", path, strace(t), "-f", "-qq", "-o", "/dev/null", "-P", path+"-wal", "-e", "inject=fdatasync,fsync:delay_enter=1500000")
-	lines, stdin := startChild(t, child)
-	c := &obedient{t, lines, stdin}
-	c.expect("open")
-	before := length(t, path+"-wal")
-	if _, err := fmt.Fprintln(stdin, "apply hangs"); err != nil {
-		t.Fatal(err)
-	}
-	for end := time.Now().Add(20 * time.Second); length(t, path+"-wal") == before; {
-		if time.Now().After(end) {
-			t.Fatal("the commit does not begin")
-		}
-	}
-	if err := os.RemoveAll(filepath.Dir(path)); err != nil {
-		t.Fatal(err)
-	}
-	c.expect("unknown gone")
-	c.say("apply other", "gone")
-	c.say("apply hangs", "unknown gone")
-	c.say("get other", "not found")
-	if err := stdin.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := child.Wait(); err != nil {
-		t.Fatal(err)
-	}
-}
-
 func length(t *testing.T, path string) int64 {
 	t.Helper()
 	st, err := os.Stat(path)

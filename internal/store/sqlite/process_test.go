@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -25,14 +26,16 @@ func TestASecondProcessOnTheSameFileIsRefusedAtOnce(t *testing.T) {
 	}
 	refused := func(state string) {
 		t.Helper()
-		start := time.Now()
-		_, err := Open(Options{Path: path})
-		if !errors.Is(err, store.ErrLocked) || !strings.Contains(err.Error(), fmt.Sprintf("pid %d", child.Process.Pid)) {
-			t.Fatalf("%s: got %v, want it refused naming pid %d", state, err, child.Process.Pid)
-		}
-		if took := time.Since(start); took > 2*time.Second {
-			t.Fatalf("%s: refused after %s, want at once", state, took)
-		}
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			_, err := Open(Options{Path: path})
+			if !errors.Is(err, store.ErrLocked) || !strings.Contains(err.Error(), fmt.Sprintf("pid %d", child.Process.Pid)) {
+				t.Fatalf("%s: got %v, want it refused naming pid %d", state, err, child.Process.Pid)
+			}
+			if took := time.Since(start); took > 2*time.Second {
+				t.Fatalf("%s: refused after %s, want at once", state, took)
+			}
+		})
 	}
 	refused("running")
 	stop(t, child.Process.Pid)

@@ -1,9 +1,9 @@
+//go:build integration && privileged
+
 package sqlite
 
 import (
-	"bufio"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,28 +41,6 @@ func TestADiskThatBecomesReadOnlyIsToldAndReadingGoesOn(t *testing.T) {
 	if err := child.Wait(); err != nil {
 		t.Fatal(err)
 	}
-}
-
-type obedient struct {
-	*testing.T
-	lines *bufio.Scanner
-	stdin io.Writer
-}
-
-func (c *obedient) expect(want string) {
-	c.Helper()
-	if !c.lines.Scan() || c.lines.Text() != want {
-		c.Fatalf("the child said %q, want %q", c.lines.Text(), want)
-	}
-}
-
-func (c *obedient) say(what, want string) {
-	c.Helper()
-	if _, err := fmt.Fprintln(c.stdin, what); err != nil {
-		c.Fatal(err)
-	}
-	c.Logf("%s", what)
-	c.expect(want)
 }
 
 // injectInto attaches strace to the running process, for the calls on the paths.

@@ -1,3 +1,5 @@
+//go:build integration
+
 package daemon
 
 import (
@@ -9,7 +11,35 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/credential"
 )
+
+// TestAnInstanceFindsItsServicesIdentityInItsEnvironment, which its host renews.
+func TestAnInstanceFindsItsServicesIdentityInItsEnvironment(t *testing.T) {
+	data := folder(t)
+	r := run(t, up(func(o *cli.UpOptions) { o.Zones = []string{"north"} }), data)
+	api := r.waitFor(`fairlead is up: .*API ([0-9.:]+)`)[1]
+	script := `env | grep ^FAIRLEAD_ >$HOME/env; mv $HOME/env $HOME/told; exec python3 -m http.server "$PORT"`
+	if code, out, errs := fairlead(t, data, "deploy", "web", "--", "sh", "-c", script); code != 0 {
+		t.Fatalf("exit %d: %s%s", code, out, errs)
+	}
+	found, err := filepath.Glob(filepath.Join(data, "host", "host-north", "work", "*", "dir", "told"))
+	if err != nil || len(found) != 1 {
+		t.Fatalf("found %v, %v", found, err)
+	}
+	env := map[string]string{}
+	for _, line := range strings.Split(read(t, found[0]), "\n") {
+		k, v, _ := strings.Cut(line, "=")
+		env[k] = v
+	}
+	if env["FAIRLEAD_PLANE"] != api || env["FAIRLEAD_ZONE"] != "north" || env["FAIRLEAD_INSTANCE"] == "" {
+		t.Errorf("it is told %v", env)
+	}
+	f, err := credential.Open(env["FAIRLEAD_IDENTITY"])
+	if err != nil || f.ID() != "spiffe://fairlead/service/web" || !f.Managed() {
+		t.Fatalf("in %s is %q, managed %v: %v", env["FAIRLEAD_IDENTITY"], f.ID(), f.Managed(), err)
+	}
+}
 
 // TestWhatAHostStartsIsToldOfRelaysFirst, also by a host that was started anew
 // while control was away.

@@ -1,0 +1,119 @@
+package daemon
+
+import (
+	"bytes"
+	"net/http"
+	"os"
+	osexec "os/exec"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/shelter"
+)
+
+// childEnv makes the test binary the program itself: signals end processes.
+const childEnv = "FAIRLEAD_DAEMON_TEST_CHILD"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(childEnv) == "" {
+		shelter.Tests()
+		os.Exit(m.Run())
+	}
+	ctx, cancel := Signals()
+	code := cli.Run(ctx, cli.Env{Args: os.Args[1:], Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Roles: Roles{}})
+	cancel()
+	os.Exit(code)
+}
+
+// child is the program in a process of its own.
+type child struct {
+	*role
+	cmd *osexec.Cmd
+}
+
+// spawn starts the program; it is killed at the end of the test.
+func spawn(t *testing.T, args ...string) *child {
+	t.Helper()
+	return spawnWith(t, nil, args...)
+}
+
+// spawnWith starts it as changed by wrap, which may be nil.
+func spawnWith(t *testing.T, wrap func(*osexec.Cmd), args ...string) *child {
+	t.Helper()
+	c := &child{role: &role{t: t, out: newOutput(), done: make(chan struct{})}, cmd: osexec.Command(os.Args[0], args...)}
+	c.cmd.Env = append(os.Environ(), childEnv+"=1")
+	c.cmd.Stdout, c.cmd.Stderr = c.out, c.out
+	if wrap != nil {
+		wrap(c.cmd)
+	}
+	if err := c.cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		c.err = c.cmd.Wait()
+		close(c.done)
+	}()
+	t.Cleanup(func() {
+		_ = c.cmd.Process.Kill() // it may have ended
+		<-c.done
+		if t.Failed() {
+			t.Logf("output:\n%s", c.out)
+		}
+	})
+	return c
+}
+
+func spawnUp(t *testing.T, data string, extra ...string) *child {
+	t.Helper()
+	return spawn(t, append([]string{"up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--poll", anyPort, "--log-level", "info"}, extra...)...)
+}
+
+func (c *child) signal(s os.Signal) {
+	c.t.Helper()
+	if err := c.cmd.Process.Signal(s); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// code waits for the process to end by itself.
+func (c *child) code() int {
+	c.t.Helper()
+	_ = c.end()
+	return c.cmd.ProcessState.ExitCode()
+}
+
+func ask(t *testing.T, gateway, path string) (int, string, error) {
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+gateway+path, nil)
+	if err != nil {
+		return 0, "", err
+	}
+	req.Host = "hello.localhost"
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return 0, "", err
+	}
+	defer resp.Body.Close()
+	var body bytes.Buffer
+	_, err = body.ReadFrom(resp.Body)
+	return resp.StatusCode, body.String(), err
+}
+
+func mustRun(t *testing.T, data string, args ...string) string {
+	t.Helper()
+	code, out, errs := fairlead(t, data, args...)
+	if code != 0 {
+		t.Fatalf("%v: exit %d\n%s%s", args, code, out, errs)
+	}
+	return out
+}
+
+func lives(pid int) bool {
+	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	if err != nil {
+		return false
+	}
+	_, rest, _ := strings.Cut(string(stat), ") ")
+	return !strings.HasPrefix(rest, "Z") && !strings.HasPrefix(rest, "X")
+}
