@@ -29,7 +29,8 @@ var arrow = map[string]struct {
 }{
 	"view":                     {core: true},
 	"internal/saga":            {core: true},
-	"internal/lease":           {core: true, imports: []string{"view"}},
+	"internal/lease":           {core: true, imports: []string{"view", "internal/outlier"}},
+	"internal/outlier":         {core: true},
 	"internal/routing":         {core: true, imports: []string{"view"}},
 	"internal/service":         {core: true, imports: []string{"view", "internal/saga", "internal/routing"}},
 	"internal/eligibility":     {core: true},
@@ -53,7 +54,7 @@ var arrow = map[string]struct {
 	"internal/credential":      {core: true},
 	"internal/may":             {core: true},
 	"internal/outage":          {},
-	"resolver":                 {imports: []string{"view", "api/...", "internal/wire", "internal/outage", "internal/credential"}},
+	"resolver":                 {imports: []string{"view", "api/...", "internal/wire", "internal/outage", "internal/outlier", "internal/credential"}},
 	"resolver/resolvertest":    {imports: []string{"resolver", "view", "api/...", "internal/identity", "internal/credential", "internal/surface/views"}},
 	"internal/surface/stream":  {imports: []string{"view", "internal/service", "internal/wire", "api/...", "internal/identity", "internal/telemetry", "internal/fault"}},
 	"internal/surface/attach":  {imports: []string{"view", "internal/service", "internal/wire", "api/...", "internal/identity", "internal/telemetry", "internal/fault"}},

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/outlier"
 )
 
 // Ejection says when a caller sets an endpoint aside by what it saw itself,
@@ -18,6 +20,9 @@ import (
 // aside at once. Time aside doubles each time, and falls back once the endpoint
 // has done well for as long. When it comes back its first failure sets it aside
 // again.
+//
+// If other endpoints fail too, the difference must also be statistically significant, which can
+// take more failures. At low traffic, results count as recent for a minute or two.
 //
 // At most Share of the endpoints in rotation are set aside, and never the last.
 type Ejection struct {
@@ -133,7 +138,7 @@ func (p *pool) judge(n *node, why Ejected, now time.Duration, s *sum) bool {
 	others := result{max(0, s.results.ok-own.ok), max(0, s.results.failed-own.failed)}
 	most := max(1, int(p.ejection.Share*float64(s.in+s.out)))
 	soft := why == EjectedConsecutive || why == EjectedRate
-	if s.in <= 1 || s.out >= most || soft && !worse(own, others) {
+	if s.in <= 1 || s.out >= most || soft && !n.worseThan(others) {
 		return false
 	}
 	if now-n.back > p.aside(n.times) {
@@ -148,10 +153,13 @@ func (p *pool) judge(n *node, why Ejected, now time.Duration, s *sum) bool {
 	return true
 }
 
-// worse says whether an endpoint does clearly worse than its siblings; where
-// these were asked nothing, nobody says that the fault is shared.
-func worse(own, others result) bool {
-	return own.rate() > 2*others.rate()
+// worseThan reports whether the endpoint fails clearly more often than its peers. An endpoint
+// that has not succeeded since its last ejection needs no new statistical evidence.
+func (n *node) worseThan(peers result) bool {
+	own := n.seen()
+	relapsed := n.times > 0 && own.ok == 0
+	return own.rate() > 2*peers.rate() &&
+		(relapsed || outlier.Significant(own.counts(), int(n.row.Load()), peers.counts()))
 }
 
 // aside is how long the next time lasts, after so many.

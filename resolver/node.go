@@ -5,6 +5,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/outlier"
 )
 
 // node is what a caller knows of one instance by itself. It is kept from table
@@ -49,8 +50,7 @@ func (r result) rate() float64 {
 	return r.failed / r.all()
 }
 
-// fade is how much of a result counts a second later: half of it after seven.
-const fade = 0.9
+func (r result) counts() outlier.Counts { return outlier.Counts{OK: r.ok, Failed: r.failed} }
 
 // seen is recent with what came since the last tick.
 func (n *node) seen() result {
@@ -60,7 +60,8 @@ func (n *node) seen() result {
 // take ends a second: what was counted is recent from now on, and is returned
 // to be reported; nil where nothing was.
 func (n *node) take() *pb.OutcomeRow {
-	n.recent = result{n.recent.ok * fade, n.recent.failed * fade}
+	decay := outlier.Decay(n.recent.all())
+	n.recent = result{n.recent.ok * decay, n.recent.failed * decay}
 	if n.ok.Load() == 0 && n.failed.Load() == 0 {
 		return nil
 	}

@@ -118,6 +118,7 @@ func newRig(t testing.TB, change ...func(*gateway.Config)) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
+	g.UseRepeatablePicks()
 	r.g, r.url = g, "http://"+g.PublicAddr().String()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)

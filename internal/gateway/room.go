@@ -27,6 +27,8 @@ type room struct {
 	index atomic.Pointer[index]
 	boxes atomic.Pointer[[]*outbox] // of the connected hosts; replaced, never changed
 	meter func(service string) *meter
+
+	newQueue func() *lease.Queue // replaced in tests
 }
 
 // shard is one group's waiting room and its lock.
@@ -63,7 +65,8 @@ type ticket struct {
 
 func newRoom(meter func(string) *meter, holder Views, zone string) *room {
 	return &room{
-		shards: map[lease.Key]*shard{}, members: map[string]*member{},
+		newQueue: lease.NewQueue,
+		shards:   map[lease.Key]*shard{}, members: map[string]*member{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, holder: holder, zone: zone, meter: meter,
 	}
 }
@@ -122,7 +125,7 @@ func (rm *room) settled() {
 func (rm *room) shardLocked(k lease.Key) *shard {
 	sh := rm.shards[k]
 	if sh == nil {
-		sh = &shard{key: k, q: lease.NewQueue(), room: rm}
+		sh = &shard{key: k, q: rm.newQueue(), room: rm}
 		sh.q.Consider(lease.StandingsOf(rm.views[k.Service], k.Group, rm.zone))
 		rm.shards[k] = sh
 	}

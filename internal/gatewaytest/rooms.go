@@ -2,6 +2,7 @@ package gatewaytest
 
 import (
 	"maps"
+	"math/rand/v2"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/lease"
@@ -40,6 +41,7 @@ func (r *rooms) queue(group string) *lease.Queue {
 	q := r.queues[group]
 	if q == nil {
 		q = lease.NewQueue()
+		q.SetRandom(rand.NewPCG(1, 1))
 		r.queues[group] = q
 	}
 	return q

@@ -3,6 +3,8 @@ package lease
 import (
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/outlier"
 )
 
 // Seen is what became of the requests to one instance in a second.
@@ -24,7 +26,6 @@ const (
 	asideRate     = 0.5
 	asideBase     = 5 * time.Second
 	asideLongest  = 5 * time.Minute
-	recentFade    = 0.9 // of what was seen, each second
 )
 
 // record is what was seen of one instance.
@@ -49,6 +50,16 @@ func (r *record) bad() bool {
 	return r.row >= asideRow || r.ok+r.failed >= asideRequests && r.rate() >= asideRate
 }
 
+// worseThan reports whether the instance fails clearly more often than its peers. An instance
+// that has not succeeded since its last ejection needs no new statistical evidence.
+func (r *record) worseThan(peers *record) bool {
+	relapsed := r.times > 0 && r.ok == 0
+	return r.rate() > 2*peers.rate() &&
+		(relapsed || outlier.Significant(r.counts(), int(r.row), peers.counts()))
+}
+
+func (r *record) counts() outlier.Counts { return outlier.Counts{OK: r.ok, Failed: r.failed} }
+
 // Judge ends a second, in which so much was seen of each instance. While nobody
 // else judges them (alone), it sets those aside that do clearly worse than their
 // siblings; otherwise it only has them come back in their time: who is set aside
@@ -70,6 +81,10 @@ func (q *Queue) Judge(seen map[string]Seen, alone bool, now time.Duration) (asid
 
 // recordAll brings the records up to date, and says whether an instance came back.
 func (q *Queue) recordAll(seen map[string]Seen, now time.Duration) (back bool) {
+	for _, r := range q.records {
+		decay := outlier.Decay(r.ok + r.failed)
+		r.ok, r.failed = r.ok*decay, r.failed*decay
+	}
 	for id, s := range seen {
 		if q.instances[id] == nil {
 			continue
@@ -82,13 +97,12 @@ func (q *Queue) recordAll(seen map[string]Seen, now time.Duration) (back bool) {
 			r = &record{}
 			q.records[id] = r
 		}
-		r.ok, r.failed = r.ok+float64(s.OK)/recentFade, r.failed+float64(s.Failed)/recentFade
+		r.ok, r.failed = r.ok+float64(s.OK), r.failed+float64(s.Failed)
 		if r.row += s.Failed; s.OK > 0 {
 			r.row = 0
 		}
 	}
 	for id, r := range q.records {
-		r.ok, r.failed = r.ok*recentFade, r.failed*recentFade
 		if r.out && now >= r.until {
 			*r = record{row: asideRow - 1, times: r.times, back: now} // its next failure decides
 			back = true
@@ -126,7 +140,7 @@ func (q *Queue) condemn(now time.Duration) (aside []Aside) {
 	for _, id := range bad {
 		r := q.records[id]
 		others := record{ok: max(0, sum.ok-r.ok), failed: max(0, sum.failed-r.failed)}
-		if in <= 1 || out >= most || r.rate() <= 2*others.rate() {
+		if in <= 1 || out >= most || !r.worseThan(&others) {
 			continue
 		}
 		if now-r.back > asideFor(r.times) {

@@ -2,6 +2,7 @@ package lease_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 
 func benchQueue(instances, credits int) *lease.Queue {
 	q := lease.NewQueue()
+	q.SetRandom(rand.NewPCG(1, 1))
 	q.Govern(&lease.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []view.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Open: true})
 	for i := range instances {
 		q.Offer(fmt.Sprintf("i%03d", i), "r", "", credits)

@@ -42,9 +42,6 @@ type Instance struct {
 	// weight and rank are its standing, as far as it counts.
 	weight int
 	rank   rank
-	// turn grows with each lease that goes elsewhere while its weight is below
-	// another's.
-	turn uint64
 }
 
 // State of the instance.

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"math/rand/v2"
 	"slices"
 	"time"
 )
@@ -15,7 +16,8 @@ type Queue struct {
 	instances map[string]*Instance
 	open      []*Instance         // who may be leased
 	free      int                 // idle credits of open
-	turn      int                 // where the next search begins, so that ties rotate
+	random    *rand.Rand          // nil means the runtime's unpredictable generator
+	ties      []*Instance         // scratch space for leastBusy
 	standings map[string]Standing // :: instance → what its view says; immutable, nil is no view
 	uneven    bool                // weights or ranks of open differ
 	relented  bool                // who is out is leased too
@@ -177,44 +179,8 @@ func (q *Queue) settle() []Command {
 
 // grant leases the least busy open instance; one is free.
 func (q *Queue) grant(r *Request) {
-	var in *Instance
-	if q.uneven {
-		in = q.pickUneven(r.Avoid)
-	} else {
-		in = q.pick(r.Avoid)
-	}
+	in := q.pick(r.Avoid)
 	in.inUse++
 	q.free--
 	q.do(Command{Verb: Grant, Request: r, Instance: in, Rules: q.rules})
-}
-
-func (q *Queue) pick(avoid *Instance) *Instance {
-	var best, last *Instance
-	n, at := len(q.open), 0
-	for k := range n {
-		i := q.turn + k
-		if i >= n {
-			i -= n
-		}
-		in := q.open[i]
-		switch {
-		case in.inUse >= in.owned:
-			continue
-		case in == avoid:
-			last = in
-			continue
-		case best == nil || in.lessBusy(best):
-			best, at = in, i
-		}
-		if in.inUse == 0 {
-			break // none is less busy
-		}
-	}
-	if best == nil {
-		return last
-	}
-	if q.turn = at + 1; q.turn >= n {
-		q.turn = 0
-	}
-	return best
 }

@@ -44,10 +44,10 @@ func TestWeightsSpreadLeasesInProportionHoweverFewAreHeld(t *testing.T) {
 					standings[fmt.Sprintf("i%03d", i)] = lease.Standing{Weight: w}
 				}
 				q.Consider(standings)
-				got := spread(q, 2100, held)
+				got := spread(q, 21_000, held)
 				for i, want := range c.want {
-					if n := got[fmt.Sprintf("i%03d", i)]; n < want*9/10-3 || n > want*11/10+3 {
-						t.Errorf("of 2,100 leases %v, want about %v", got, c.want)
+					if n := got[fmt.Sprintf("i%03d", i)] / 10; n < want*9/10-3 || n > want*11/10+3 {
+						t.Errorf("of 21,000 leases %v, want about ten times %v", got, c.want)
 					}
 				}
 			})

@@ -113,7 +113,7 @@ func (q *Queue) elsewhere() bool {
 // reopen finds anew who may be leased: those that are live and allowed, without
 // those that are out as long as there is another.
 func (q *Queue) reopen() {
-	q.open, q.free, q.turn, q.uneven = q.open[:0], 0, 0, false
+	q.open, q.free, q.uneven = q.open[:0], 0, false
 	all := q.Instances()
 	well, credits := 0, 0
 	for _, in := range all {
@@ -149,68 +149,3 @@ func (in *Instance) share() uint64 { return uint64(in.owned) * uint64(in.weight)
 
 // most leases that its weight leaves it while others have credits; never below one.
 func (in *Instance) most() int { return max(1, in.owned*in.weight/view.FullWeight) }
-
-// pickUneven is pick where weights or ranks differ: by rank, and each of less than
-// the highest weight by its share of all leases.
-func (q *Queue) pickUneven(avoid *Instance) *Instance {
-	for r := range rank(ranks) {
-		if in := q.pickWeighed(r, avoid); in != nil {
-			return in
-		}
-	}
-	if avoid != nil && avoid.open && avoid.idle() > 0 {
-		return avoid
-	}
-	return nil
-}
-
-func (q *Queue) pickWeighed(r rank, avoid *Instance) *Instance {
-	highest, all := 0, uint64(0)
-	for _, in := range q.open {
-		if in.rank == r {
-			highest, all = max(highest, in.weight), all+in.share()
-		}
-	}
-	var due, heavy, light *Instance
-	n := len(q.open)
-	for k := range n {
-		in := q.open[(q.turn+k)%n]
-		if in.rank != r {
-			continue
-		}
-		if in.weight < highest { // it is its turn once in so many leases
-			in.turn = min(in.turn+in.share(), 2*all) // what it cannot take is not owed for ever
-		}
-		switch {
-		case in.idle() == 0 || in == avoid:
-		case in.weight == highest:
-			if heavy == nil || in.lessBusy(heavy) {
-				heavy = in
-			}
-		case in.turn >= all && in.inUse < in.most():
-			if due == nil || in.turn > due.turn {
-				due = in
-			}
-		case light == nil || in.lessBusy(light):
-			light = in
-		}
-	}
-	switch {
-	case due != nil:
-		due.turn -= all
-		return due
-	case heavy != nil:
-		q.turn = (q.at(heavy) + 1) % n
-		return heavy
-	}
-	return light
-}
-
-func (q *Queue) at(in *Instance) int {
-	for i := range q.open {
-		if q.open[i] == in {
-			return i
-		}
-	}
-	return 0
-}

@@ -50,6 +50,7 @@ func (w *world) say(format string, a ...any) { fmt.Fprintf(&w.out, format+"\n", 
 func (w *world) room(group string) *lease.Queue {
 	if w.rooms[group] == nil {
 		w.rooms[group] = lease.NewQueue()
+		w.rooms[group].SetRandom(firstChoice{})
 	}
 	return w.rooms[group]
 }
@@ -349,3 +350,8 @@ func withLife(name, minted string) string {
 	}
 	return name + "@" + minted
 }
+
+// firstChoice makes every random choice select the first candidate, which keeps scripts readable.
+type firstChoice struct{}
+
+func (firstChoice) Uint64() uint64 { return 1 << 32 }

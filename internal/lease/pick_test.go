@@ -1,0 +1,74 @@
+package lease_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/lease"
+)
+
+// Every fourth request fails at once, and the others stay in flight until `held` newer ones are.
+func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
+	for _, weights := range [][]int{{1000, 1000, 1000, 1000}, {1000, 1000, 1000}, {900, 900, 600}} {
+		for held := range 4 {
+			q := benchQueue(len(weights), 100)
+			standings := map[string]lease.Standing{}
+			for i, w := range weights {
+				standings[fmt.Sprintf("i%03d", i)] = lease.Standing{Weight: w}
+			}
+			q.Consider(standings)
+			requests, failures := map[string]int{}, map[string]int{}
+			var inFlight []*lease.Instance
+			for second := range 100 {
+				seen := map[string]lease.Seen{}
+				for i := range 40 {
+					in := q.Arrive(&lease.Request{Deadline: time.Hour}, 0)[0].Instance
+					s := seen[in.ID]
+					requests[in.ID]++
+					if i%4 == 3 {
+						s.Failed++
+						failures[in.ID]++
+						q.End(in)
+					} else {
+						s.OK++
+						inFlight = append(inFlight, in)
+					}
+					if seen[in.ID] = s; len(inFlight) > held {
+						q.End(inFlight[0])
+						inFlight = inFlight[1:]
+					}
+				}
+				q.Judge(seen, false, time.Duration(second)*time.Second)
+			}
+			for id, n := range requests {
+				if 3*failures[id] > n {
+					t.Errorf("weights %v, %d held: %s failed %d of %d", weights, held, id, failures[id], n)
+				}
+			}
+		}
+	}
+}
+
+func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
+	for _, rate := range []int{1, 4, 10, 200} {
+		q, random := fleet(4), rand.New(rand.NewPCG(1, 2))
+		for second := range 20_000 / rate {
+			seen := map[string]lease.Seen{}
+			for range rate {
+				id := fmt.Sprint("i", random.IntN(4))
+				s := seen[id]
+				if random.IntN(4) == 0 {
+					s.Failed++
+				} else {
+					s.OK++
+				}
+				seen[id] = s
+			}
+			if ejected, _ := q.Judge(seen, true, time.Duration(second)*time.Second); len(ejected) > 0 {
+				t.Fatalf("%d requests/s: ejected %v after %d s", rate, ejected, second)
+			}
+		}
+	}
+}

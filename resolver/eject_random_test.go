@@ -1,0 +1,34 @@
+package resolver
+
+import (
+	"math/rand/v2"
+	"testing"
+)
+
+func TestEjection_RandomUniformFailuresEjectNothing(t *testing.T) {
+	for _, rate := range []int{1, 4, 10, 200} {
+		r, random := newRig("", four()...), rand.New(rand.NewPCG(1, 2))
+		p := r.pool()
+		for range 20_000 / rate {
+			for range rate {
+				outcome := Good
+				if random.IntN(4) == 0 {
+					outcome = Failed
+				}
+				p.count(p.members[random.IntN(4)].node, outcome)
+			}
+			r.second()
+		}
+		if n := p.ejections.Load(); n > 0 {
+			t.Errorf("%d requests/s: %d ejections", rate, n)
+		}
+	}
+}
+
+func TestEjection_HalfOfTheEndpointsFailFromTheStart(t *testing.T) {
+	r := newRig("", four()...)
+	r.picks(t, 2000, failing(Failed, "a", "b"))
+	if got := r.isOut(); got != "ab" {
+		t.Errorf("ejected %q, want a and b", got)
+	}
+}
