@@ -97,14 +97,11 @@ func (c *controlRole) reporter(ctx context.Context) (func(*fairleadv1.ReportOutc
 	}, nil
 }
 
-// reporting is by what reporters are told apart, here and at relays.
+// reporting returns a reporter's identity. It omits the host, so that the replicas of one service
+// cannot confirm each other's reports.
 func reporting(ctx context.Context) (string, error) {
 	role, name, err := peerRole(ctx)
-	who := role + "/" + name
-	if host := identity.PeerFromContext(ctx).HeldBy; host != "" {
-		who += "@" + host
-	}
-	return who, err
+	return role + "/" + name, err
 }
 
 // merged takes in what those saw of instances who report to a relay.
@@ -116,7 +113,7 @@ func (c *controlRole) merged(context.Context) (func(*fairleadv1.ReportMergedRequ
 			seen[i] = discovery.MergedOutcome{
 				Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Compared: o.GetCompared(), Expected: o.GetExpected(),
 				Reporters: o.GetReporters(), Hurt: o.GetHurt(), Refusing: o.GetRefusing(),
-				Apart: witness.Apart(o),
+				Apart: witness.Apart(o), Sources: witness.Sources(o.GetSources()),
 			}
 		}
 		r.Weighed(m.GetBytes(), min(m.GetCalls(), mostCalled*uint64(len(seen))))

@@ -32,7 +32,7 @@ func TestTheCallersThatAPolicyAllowsAreInTheViewAndReportsOfOthersAreDiscardedAn
 		}
 		discarded := func() uint64 { return l.current().ingest.Discarded()[evidence.NotAllowed] }
 		seen := []Outcome{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
-		for identity, allowed := range map[string]bool{"service/web@h1": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job@h1": false} {
+		for identity, allowed := range map[string]bool{"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false} {
 			was := discarded()
 			if !l.Reporter(identity).Take(1, seen) {
 				t.Fatalf("nothing of %s was taken", identity)

@@ -12,6 +12,8 @@ import (
 type collector struct {
 	p                                                                                           *Plane
 	instances, misfits, discarded, suspects, sealed, dropped, late, lost, sheds, waits, crowded *prometheus.Desc
+
+	blocked *prometheus.Desc
 }
 
 func newCollector(p *Plane) *collector {
@@ -22,6 +24,7 @@ func newCollector(p *Plane) *collector {
 		p:         p,
 		instances: desc("instances", "Instances by the verdict on them.", "service", "verdict"),
 		misfits:   desc("profile_misfits", "1 for each class of evidence by which a service's capability profile does not fit what comes: it is named and never came, or comes and is not named.", "service", "class"),
+		blocked:   desc("blocked_ejections", "Instances with failing requests that a rule keeps in rotation.", "service", "rule"),
 		discarded: desc("discarded_evidence_total", "Evidence that was not counted, by reason, since this control leads.", "reason"),
 		crowded:   desc("crowded_callers_total", "How often callers of a zone or a revision were not told apart because there were too many names, since this control leads."),
 		suspects:  desc("suspect_probers", "Probers that see most of their targets fail."),
@@ -36,7 +39,7 @@ func newCollector(p *Plane) *collector {
 
 // Describe is part of prometheus.Collector.
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.instances, c.misfits, c.discarded, c.suspects, c.sealed, c.dropped, c.late, c.lost, c.sheds, c.waits, c.crowded} {
+	for _, d := range []*prometheus.Desc{c.instances, c.blocked, c.misfits, c.discarded, c.suspects, c.sealed, c.dropped, c.late, c.lost, c.sheds, c.waits, c.crowded} {
 		ch <- d
 	}
 }
@@ -55,6 +58,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		counts := t.eval.Counts(name)
 		for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
 			ch <- prometheus.MustNewConstMetric(c.instances, prometheus.GaugeValue, float64(counts[v]), name, string(v))
+		}
+		for rule, n := range t.eval.BlockedEjections(name) {
+			ch <- prometheus.MustNewConstMetric(c.blocked, prometheus.GaugeValue, float64(n), name, string(rule))
 		}
 		misfits, _ := t.misfits(name)
 		for _, m := range misfits {

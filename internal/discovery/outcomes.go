@@ -60,12 +60,9 @@ func (r *Reporter) name(i int, id string) place {
 	return x
 }
 
-// Reporter makes the state of a stream, by the caller's identity: ROLE/NAME. The
-// instances of a service on one host share one, and are one reporter:
-// service/NAME@HOST.
+// Reporter makes the state of a stream, by the caller's identity: ROLE/NAME.
 func (p *Plane) Reporter(identity string) *Reporter {
 	role, name, _ := strings.Cut(identity, "/")
-	name, _, _ = strings.Cut(name, "@")
 	return &Reporter{p: p, r: evidence.NewReporter(identity), caller: may.Caller{Role: role, Name: name}}
 }
 
@@ -126,6 +123,7 @@ type MergedOutcome struct {
 	OK, Failed, Compared      uint32
 	Expected                  uint64
 	Reporters, Hurt, Refusing uint64 // a bit of 64 for each reporter
+	Sources                   eligibility.Sources
 	evidence.Apart
 }
 
@@ -167,7 +165,7 @@ func (r *Relay) Take(m MergedSecond) bool {
 	for i, o := range m.Seen {
 		handle, _ := t.reg.Handle(o.Instance)
 		rows[i] = evidence.MergedRow{Instance: handle, Outcomes: eligibility.Outcomes{
-			OK: o.OK, Failed: o.Failed, Compared: o.Compared, Expected: o.Expected,
+			OK: o.OK, Failed: o.Failed, Compared: o.Compared, Expected: o.Expected, Sources: o.Sources,
 			Reporters: eligibility.Sketch(o.Reporters), Hurt: eligibility.Sketch(o.Hurt), Refusing: eligibility.Sketch(o.Refusing),
 		}, Apart: o.Apart}
 	}

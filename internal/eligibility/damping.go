@@ -2,6 +2,7 @@ package eligibility
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -58,8 +59,8 @@ func (c *Terms) byOutcomes(fails Permille) int {
 	}
 	for i := range int64(horizon) {
 		now, bad := horizon+i+1, uint32(fails)*rate/1000
-		s.Outcomes.see(c, Outcomes{OK: rate - bad, Failed: bad, Compared: rate, Reporters: 3, Hurt: 3}, now)
-		if l := s.look(c, now); l.callersOut(c, &s) {
+		s.Outcomes.see(c, Outcomes{OK: rate - bad, Failed: bad, Compared: rate, PeerResults: rate, Reporters: 3, Hurt: 3}, now)
+		if l := s.look(c, now); slices.Contains([]Blocker{NotBlocked, ProbesRequired}, l.blocker(c, &s)) {
 			return int(i) + 1
 		}
 	}

@@ -60,6 +60,11 @@ type Outcomes struct {
 	Hurt,
 	// Refusing are the reporters whose connection was refused.
 	Refusing Sketch
+	// PeerResults and PeerFailed count results at the service's other instances since this
+	// instance's previous results. They are set when the row is sealed.
+	PeerResults, PeerFailed uint32
+	// Sources names the reporters of the failures.
+	Sources Sources
 }
 
 // Charged is what is left out of [Outcomes]: callers of one zone, or of one

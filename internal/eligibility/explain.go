@@ -9,14 +9,28 @@ type Account struct {
 	Why     string   // the rule in a sentence, with its figures
 	Classes []string // what each class says, one line each: probes, self, outcomes
 	Next    string   // what would change the verdict
+	Blocker Blocker  // the rule that prevents an ejection, if any; Why describes it
 }
 
 // Explain says why the state is what it is at now.
 func (s *State) Explain(c *Terms, now int64) Account {
 	l := s.look(c, now)
+	why, blocker := s.why(c, &l, now), s.Blocker(c, now)
+	switch {
+	case blocker != NotBlocked && s.Rule == Serving:
+		why = blocker.describe(c, &l)
+	case blocker != NotBlocked:
+		why += "; " + blocker.describe(c, &l)
+	}
+	switch {
+	case s.Rule == RefusedToCallers:
+		why += s.Outcomes.RefusalSources.attribution()
+	case blocker != NotBlocked || s.removedByCallers() || s.Rule == FailingProbes:
+		why += s.Outcomes.Episode.sources().attribution()
+	}
 	return Account{
-		Verdict: s.Verdict, Rule: s.Rule,
-		Why:     s.why(c, &l, now),
+		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,
+		Why:     why,
 		Classes: []string{s.probesSay(c, &l, now), s.selfSays(c, &l, now), s.callersSay(c, &l, now)},
 		Next:    s.next(c, &l, now),
 	}
@@ -66,7 +80,7 @@ func (s *State) probesSay(c *Terms, l *look, now int64) string {
 		return fmt.Sprintf("probes: silent for %d s", now-s.Probes.Last)
 	}
 	line := fmt.Sprintf("probes: %s of the looks fail; %s", percent(l.bad), s.looks(c, now))
-	if c.Profile.Outcomes && !l.sufficient {
+	if c.Profile.Outcomes && !l.sufficient && !l.accumulated {
 		line += "; single-class evidence, since callers are too few to decide"
 	}
 	return line
@@ -119,7 +133,11 @@ func (s *State) callersSay(c *Terms, l *look, now int64) string {
 	case l.callersSilent:
 		return fmt.Sprintf("outcomes: silent for %d s", now-s.Outcomes.Last) + s.Outcomes.chargedSays(now)
 	}
-	line := fmt.Sprintf("outcomes: %s of about %d results failed", percent(l.failed), l.count)
+	count := uint64(l.count)
+	if l.accumulated {
+		count = s.Outcomes.Episode.Results
+	}
+	line := fmt.Sprintf("outcomes: %s of about %d results failed", percent(l.failed), count)
 	if l.compared {
 		line += fmt.Sprintf(", %s expected by its siblings", percent(l.siblings))
 	} else {
@@ -132,7 +150,7 @@ func (s *State) callersSay(c *Terms, l *look, now int64) string {
 	if l.compared && l.sufficient && l.failed >= c.OutByOutcomes && l.worse < c.Worse {
 		line += "; its siblings fare no better, so nothing is held against it: look at what all of them share, or its callers do"
 	}
-	if !l.sufficient {
+	if !l.sufficient && !l.accumulated {
 		line += fmt.Sprintf("; too few to decide (%d needed)", c.Sufficient)
 	}
 	return line + s.Outcomes.chargedSays(now)

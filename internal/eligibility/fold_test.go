@@ -30,7 +30,10 @@ func draw(t *rapid.T) Evidence {
 		e.Outcomes = []Outcomes{{
 			Span: rapid.Uint8().Draw(t, "span"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Compared: count.Draw(t, "compared"),
 			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: Sketch(sketch.Draw(t, "reporters")), Hurt: Sketch(sketch.Draw(t, "hurt")), Refusing: Sketch(sketch.Draw(t, "refusing")),
+			PeerResults: count.Draw(t, "peer results"), PeerFailed: count.Draw(t, "peer failures"),
 		}}
+		identity := rapid.SampledFrom([]string{"gateway/g", "service/a", "service/b"}).Draw(t, "source")
+		e.Outcomes[0].Sources = Sources{{identity, e.Outcomes[0].Sample()}}
 	}
 	return e
 }

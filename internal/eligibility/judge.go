@@ -166,7 +166,7 @@ func (s *State) against(c *Terms, l *look, now int64) (Rule, bool) {
 		return SaysUnready, true
 	case !l.selfSilent && s.Self.Down:
 		return DependencyDown, true
-	case l.callersOut(c, s) && (c.callersDecide() || l.probesAgree(c)):
+	case l.blocker(c, s) == NotBlocked:
 		return FailingCallers, true
 	case l.failing(c, s) && !s.contested() && (c.probesDecide() || l.callersAgree(c)):
 		return FailingProbes, true

@@ -20,6 +20,11 @@ type look struct {
 	hurt       Sketch   // who of them fared worse here
 	sufficient bool
 	quorum     bool // enough of the reporters fared worse here
+
+	accumulated  bool     // traffic is low, so failed and siblings cover the whole episode
+	failedLately Permille // the failure rate of the last seconds, even if accumulated
+	significant  bool     // the difference from the peers is not chance
+	corroborated bool     // the evidence does not depend on one workload identity
 }
 
 func (s *State) look(c *Terms, now int64) look {
@@ -41,34 +46,47 @@ func (s *State) look(c *Terms, now int64) look {
 	l.count, l.unanswered, l.reporters, l.hurt = s.Outcomes.recent(at)
 	l.sufficient = !l.callersSilent && l.count >= c.Sufficient
 	l.siblings = share(s.Outcomes.Expected, s.Outcomes.Compared)
-	l.worse = l.failed - min(l.siblings, l.failed)
 	// Half of what was seen here was also compared: fewer would let the few
 	// reporters that know a sibling speak for those that know none.
 	l.compared = s.Outcomes.Compared > 0 && 2*s.Outcomes.Compared >= s.Outcomes.Results
-	if l.reporters.Count() == 1 { // a single gateway suffices, where siblings do well by it
-		l.quorum = l.hurt.Count() == 1 && l.siblings < c.In
-	} else {
-		l.quorum = several(l.hurt, l.reporters)
+	l.quorum = l.hurt != 0 && 4*l.hurt.Count() >= l.reporters.Count()
+	l.failedLately = l.failed
+	if e := s.Outcomes.Episode; e != nil {
+		l.addEpisode(c, e, s.Outcomes.Last)
 	}
+	l.worse = l.failed - min(l.siblings, l.failed)
 	return l
 }
 
-// callersOut reports whether callers put the instance out: enough results,
-// enough failures, clearly worse than the siblings, and not by one voice. In a
-// trial few results are enough.
-func (l *look) callersOut(c *Terms, s *State) bool {
-	enough := l.sufficient || s.TrialSince != 0 && l.count >= trialResults
-	return !l.callersSilent && enough && l.failed >= c.OutByOutcomes && l.compared && l.worse >= c.Worse && l.quorum
+// addEpisode adds the findings of an episode whose latest results are from the tick last.
+func (l *look) addEpisode(c *Terms, e *Episode, last int64) {
+	l.significant, l.corroborated = e.exceedsBaseline(e.Sample, outlierZ), e.corroborated(c)
+	if len(e.Sources) > 0 && e.Sources[0].isGateway() { // a gateway represents many clients
+		l.quorum = true
+	}
+	l.accumulated = !l.callersSilent && !l.sufficient && l.count > 0 &&
+		last-e.Start >= window && e.Results >= uint64(c.Sufficient/lowTrafficDivisor)
+	if l.accumulated {
+		l.failed = e.failureRate()
+	}
+	if l.accumulated || !l.compared {
+		l.siblings, l.compared = e.baseline(e.Sample), e.PeerResults > 0
+	}
 }
+
+// lowTrafficDivisor divides [Contract.Sufficient] for an episode that has lasted a whole window.
+// Clients that eject an instance locally send it very few requests afterwards.
+const lowTrafficDivisor = 5
 
 // degraded reports whether callers fare worse here, though not badly enough,
 // with the margin that keeps the weight from coming and going.
 func (l *look) degraded(c *Terms, s *State) bool {
-	at := c.DegradeAt
+	failing := min(l.failed, l.failedLately) >= c.DegradeAt && l.significant && l.corroborated
 	if s.Rule == FailingSome {
-		at = c.In
+		// Weakening evidence keeps the weight low, but strong evidence from one workload does not.
+		failing = l.failed >= c.In && (l.corroborated || !l.significant)
 	}
-	return l.sufficient && l.failed >= at && l.compared && l.worse >= c.Worse/2 && l.quorum
+	return (l.sufficient || l.accumulated) && failing && l.compared && l.worse >= c.Worse/2 && l.quorum
 }
 
 // contested reports whether callers outweigh the probers: enough of them called, and
@@ -101,7 +119,7 @@ func (s *State) hushed() bool {
 func (l *look) silentAndFailing(c *Terms, s *State, now int64) bool {
 	wasSeen := c.callersDecide() && s.Probes.Last != 0 && s.Outcomes.Last-max(s.Probes.Last, c.Began) > int64(c.SilentAfter)
 	suspected := s.Probes.Waiting != 0 && now-s.Probes.Waiting <= int64(c.SilentAfter)
-	few := l.count >= few && l.failed >= c.OutByOutcomes && (!l.compared || l.worse >= c.Worse)
+	few := l.count >= few && l.failed >= c.OutByOutcomes && l.worse >= c.Worse && l.significant && l.corroborated
 	return c.Profile.Probe && (wasSeen || suspected) && !l.callersSilent && few && l.quorum && s.Outcomes.LastBad == s.Outcomes.Last
 }
 

@@ -174,8 +174,9 @@ func (s *script) what(e *Evidence, at int64, words []string) error {
 
 // calls reads ok=N failed=N, unanswered= how many of the failed, of= how many reporters, hurt= and refused= how
 // many of them, sib= the share of failures at siblings, alone without any.
+// The reporters are workloads unless the line has the word gateway.
 func calls(e *Evidence, words []string) error {
-	o := &Outcomes{Span: 1}
+	o, role := &Outcomes{Span: 1}, "service/w"
 	reporters, hurt, refused, sib, alone := 3, 0, 0, 0, false
 	for _, w := range words {
 		k, v, _ := strings.Cut(w, "=")
@@ -203,6 +204,8 @@ func calls(e *Evidence, words []string) error {
 			sib = n
 		case "span":
 			o.Span = uint8(n)
+		case "gateway":
+			role = "gateway/g"
 		case "alone":
 			alone = true
 		default:
@@ -219,6 +222,11 @@ func calls(e *Evidence, words []string) error {
 	if !alone {
 		o.Compared = o.OK + o.Failed
 		o.Expected = uint64(o.Compared) * uint64(sib) * 10
+		o.PeerResults, o.PeerFailed = 100*o.Compared, uint32(sib)*o.Compared
+	}
+	for i := range hurt { // the failures are divided evenly
+		n := (uint64(o.Failed) + uint64(i)) / uint64(hurt)
+		o.Sources = o.Sources.Merge(Sources{{fmt.Sprint(role, i+1), Sample{Results: n, Failed: n}}})
 	}
 	e.Outcomes = append(e.Outcomes, *o)
 	return nil

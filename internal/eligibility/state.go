@@ -76,6 +76,9 @@ type Called struct {
 	Count, Unanswered         [2]uint32
 	Reporters, Hurt, Refusing [2]Sketch
 
+	Episode        *Episode `json:",omitempty"` // nil unless the instance fails more than its peers
+	RefusalSources Sources  `json:",omitempty"` // of the latest rows with refused connections
+
 	Charged *LastCharged `json:",omitempty"` // it is never changed; nil is never
 }
 
@@ -188,6 +191,10 @@ func (s *SelfState) see(c *Terms, x Self, now int64) {
 func (o *Called) see(c *Terms, x Outcomes, now int64) {
 	x = x.bounded()
 	o.turn(now)
+	if now-o.Last > maxEpisodeGap {
+		o.Episode = nil
+	}
+	o.Episode = o.Episode.extend(c, &x, now)
 	past := now - o.At
 	for _, d := range []*sum{&o.Results, &o.Bad, &o.Compared, &o.Expected} {
 		*d = c.decay.after(*d, past)
@@ -209,7 +216,10 @@ func (o *Called) see(c *Terms, x Outcomes, now int64) {
 		o.LastBad = now
 	}
 	if x.Refusing != 0 {
-		o.Shut = now
+		if now-o.Shut > 2*window {
+			o.RefusalSources = nil
+		}
+		o.Shut, o.RefusalSources = now, o.RefusalSources.Merge(x.Sources)
 	}
 	switch {
 	case share(o.Bad, o.Results) >= c.DegradeAt:

@@ -22,6 +22,9 @@ func (p *plane) callers(n int) *callers {
 	for i := range n {
 		c.reporters = append(c.reporters, evidence.NewReporter(fmt.Sprint("caller ", i)))
 	}
+	if n == 1 { // only a gateway can eject an instance on its own
+		c.reporters[0] = evidence.NewReporter("gateway/g")
+	}
 	return c
 }
 

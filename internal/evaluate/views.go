@@ -328,6 +328,19 @@ func (e *Evaluator) Counts(name string) map[view.Verdict]int {
 	return out
 }
 
+// BlockedEjections counts a service's failing instances by the rule that keeps them in rotation.
+func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
+	out := map[eligibility.Blocker]int{}
+	if s := e.services[name]; s != nil {
+		for _, x := range s.instances {
+			if b := x.state.Blocker(s.terms, e.now); b != eligibility.NotBlocked {
+				out[b]++
+			}
+		}
+	}
+	return out
+}
+
 // Unseen is how many of a service's instances in rotation nobody sees any more,
 // and how many are in rotation.
 func (e *Evaluator) Unseen(name string) (unseen, in int) {

@@ -73,6 +73,7 @@ type open struct {
 	selfChanged  bool // self differs from selfTold
 
 	Instance
+	counted  fare                 // the service's total when this instance last had results
 	voices   *voices              // nil until an identity of several streams calls it
 	out      *eligibility.Charged // what is left out of row, as it is sealed
 	clean    eligibility.Outcomes // of the clean seconds before it
@@ -94,6 +95,7 @@ type service struct {
 	name      string
 	instances int
 	now       fare            // of the second that is not sealed yet, by all reporters
+	total     fare            // all sealed results
 	groups    [kinds][]*group // of its callers, in the last seconds
 	unnamed   [kinds]int64    // when one of no name called last
 	called    int64           // the last tick in which callers are told apart
@@ -119,6 +121,7 @@ func (in *Ingest) Know(x Instance) {
 	o := in.instances.Get(x.Handle)
 	if o == nil {
 		o = &open{service: in.service(x.Service)}
+		o.counted = o.service.total
 		in.instances.Set(x.Handle, o)
 		o.probes, o.well = o.probesBuf[:0], o.wellBuf[:0]
 	}

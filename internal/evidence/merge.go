@@ -93,17 +93,20 @@ func NewMerger(service func(instance string) (string, bool)) *Merger {
 
 // Teller is one stream of one reporter at a relay, by its identity.
 type Teller struct {
-	hash  uint64
-	last  uint64
-	taken batches
-	from  origin
+	identity string
+	hash     uint64
+	last     uint64
+	taken    batches
+	from     origin
 }
 
 // From says where the reporter's calls come from, from its next second on.
 func (t *Teller) From(c Caller) { t.from.say(c) }
 
 // NewTeller makes the state of a reporter.
-func NewTeller(identity string) *Teller { return &Teller{hash: reporterHash(identity)} }
+func NewTeller(identity string) *Teller {
+	return &Teller{identity: identity, hash: reporterHash(identity)}
+}
 
 // Take takes a reporter's second in. Rows that cannot be attributed are
 // discarded one by one; the rest counts.
@@ -195,6 +198,7 @@ func (m *Merger) add(t *Teller, shared bool, instance string, all fare, row Row)
 	}
 	if x.OK+x.Failed > 0 {
 		o := m.rows[instance]
+		t.attribute(&x)
 		put(&o.Outcomes, &o.parts, &t.from, all, x)
 	}
 }

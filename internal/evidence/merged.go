@@ -132,12 +132,15 @@ func (a *Apart) possible(x *eligibility.Outcomes) bool {
 }
 
 func (a *Apart) wholly(x *eligibility.Outcomes, told []Part) bool {
-	if len(told) == 0 || len(told) > MostCallers+1 {
+	if len(told) == 0 || len(told) > MostCallers+1 || !validSources(&a.Well) {
 		return false
 	}
 	sum := a.Well
 	ok, failed, compared, expected := uint64(sum.OK), uint64(sum.Failed), uint64(sum.Compared), min(sum.Expected, x.Expected+1)
 	for _, p := range told {
+		if !validSources(&p.Outcomes) {
+			return false
+		}
 		ok, failed, compared, expected = ok+uint64(p.OK), failed+uint64(p.Failed), compared+uint64(p.Compared), expected+min(p.Expected, x.Expected+1)
 		join(&sum, p.Outcomes)
 	}
@@ -150,5 +153,6 @@ func possible(x *eligibility.Outcomes, reports uint32) bool {
 	all := uint64(x.OK) + uint64(x.Failed)
 	return all <= Cap*uint64(reports) && uint64(x.Reporters.Count()) <= uint64(reports) && (all == 0) == (x.Reporters == 0) &&
 		uint64(x.Compared) <= all && x.Expected <= uint64(x.Compared)*1000 &&
-		x.Hurt&^x.Reporters == 0 && x.Refusing&^x.Reporters == 0 && (x.Failed > 0 || x.Hurt|x.Refusing == 0)
+		x.Hurt&^x.Reporters == 0 && x.Refusing&^x.Reporters == 0 && (x.Failed > 0 || x.Hurt|x.Refusing == 0) &&
+		validSources(x)
 }

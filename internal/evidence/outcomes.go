@@ -1,6 +1,10 @@
 package evidence
 
-import "github.com/fairlead-platform/fairlead/internal/eligibility"
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/eligibility"
+)
 
 // Row is what one reporter saw of one instance in one second.
 type Row struct {
@@ -204,6 +208,7 @@ func (in *Ingest) add(r *Reporter, shared bool, f found, row *Row) {
 		}
 	}
 	in.touch(o)
+	r.attribute(&x)
 	put(&o.row, &o.parts, &r.from, all, x)
 	if x.Refusing != 0 {
 		in.refusal(o)
@@ -247,6 +252,7 @@ func join(to *eligibility.Outcomes, x eligibility.Outcomes) {
 	to.Reporters |= x.Reporters
 	to.Hurt |= x.Hurt
 	to.Refusing |= x.Refusing
+	to.Sources = to.Sources.Merge(x.Sources)
 }
 
 // compare gives what came from reporters that called no sibling in this second
@@ -257,6 +263,12 @@ func (o *open) compare() {
 	if alone == 0 || others == 0 {
 		return
 	}
+	rate := (o.service.now.failed - uint64(o.row.Failed)) * 1000 / others
 	o.row.Compared += uint32(alone)
-	o.row.Expected += alone * ((o.service.now.failed - uint64(o.row.Failed)) * 1000 / others)
+	o.row.Expected += alone * rate
+	o.row.Sources = slices.Clone(o.row.Sources)
+	for i := range o.row.Sources {
+		s := &o.row.Sources[i]
+		s.Compared, s.Expected = s.Results, s.Expected+(s.Results-s.Compared)*rate
+	}
 }

@@ -53,11 +53,13 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	for _, o := range s.dirty {
 		if o.early != in.tick {
 			o.service.now.take(o.settle(in.tick))
+			o.service.total.add(o.row)
 		}
 	}
 	for _, o := range s.dirty {
 		if o.early != in.tick {
 			o.compare()
+			o.countPeers()
 		}
 	}
 	if s.now.n > 0 {
@@ -219,6 +221,8 @@ func runs(probes []eligibility.Probe) (out []eligibility.Probe) {
 // add puts a second to a run.
 func add(run *eligibility.Outcomes, row eligibility.Outcomes) {
 	run.OK += row.OK
+	run.PeerResults += row.PeerResults
+	run.PeerFailed += row.PeerFailed
 	run.Compared += row.Compared
 	run.Expected += row.Expected
 	run.Reporters |= row.Reporters

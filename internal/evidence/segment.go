@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -40,15 +39,9 @@ type head struct {
 }
 
 const (
-	format = "fairlead evidence 1"
-	// withCharges has, in each row, what was charged to callers. A segment without
-	// any is written so that earlier programs read it.
-	withCharges = "fairlead evidence 2"
-	// withUnanswered has, in each count of outcomes, those that went unanswered, and
-	// the charges. It is written where there are such.
-	withUnanswered = "fairlead evidence 3"
-	maxSegment     = 256 << 20 // bytes, unpacked
-	maxHeadLine    = 64 << 20
+	format      = "fairlead evidence 4"
+	maxSegment  = 256 << 20 // bytes, unpacked
+	maxHeadLine = 64 << 20
 )
 
 // ErrSegment wraps what is wrong with a segment that cannot be read: torn, not
@@ -60,9 +53,7 @@ func (s *Segment) Encode(w io.Writer) error {
 	if len(s.Ticks) == 0 {
 		return errors.New("cannot encode a segment without ticks")
 	}
-	f := s.format()
-	l := layoutOf(f)
-	h, err := json.Marshal(head{f, s.Incarnation, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number, s.Instances})
+	h, err := json.Marshal(head{format, s.Incarnation, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number, s.Instances})
 	if err != nil {
 		return fmt.Errorf("cannot encode a segment: %w", err)
 	}
@@ -75,7 +66,7 @@ func (s *Segment) Encode(w io.Writer) error {
 	}
 	var b []byte
 	for _, t := range s.Ticks {
-		b = appendTick(b[:0], t, l)
+		b = appendTick(b[:0], t)
 		if _, err := z.Write(b); err != nil {
 			return errors.Join(fmt.Errorf("cannot write a segment: %w", err), z.Close())
 		}
@@ -84,29 +75,6 @@ func (s *Segment) Encode(w io.Writer) error {
 		return fmt.Errorf("cannot write a segment: %w", err)
 	}
 	return nil
-}
-
-// format is the earliest that says all that there is.
-func (s *Segment) format() string {
-	f := format
-	for _, t := range s.Ticks {
-		for i := range t.Rows {
-			if t.Rows[i].Charged != nil {
-				f = withCharges
-			}
-			if slices.ContainsFunc(t.Rows[i].Outcomes, func(o eligibility.Outcomes) bool { return o.Unanswered > 0 }) {
-				return withUnanswered
-			}
-		}
-	}
-	return f
-}
-
-// layout is what rows of a format have beside those of the first.
-type layout struct{ charges, unanswered bool }
-
-func layoutOf(f string) layout {
-	return layout{charges: f == withCharges || f == withUnanswered, unanswered: f == withUnanswered}
 }
 
 // Decode reads a segment. The error wraps ErrSegment where the content is at
@@ -118,8 +86,8 @@ func Decode(r io.Reader) (*Segment, error) {
 	}
 	line, packed, ok := bytes.Cut(all, []byte{'\n'})
 	var h head
-	if !ok || len(line) > maxHeadLine || json.Unmarshal(line, &h) != nil || !slices.Contains([]string{format, withCharges, withUnanswered}, h.Format) {
-		return nil, fmt.Errorf("%w: its first line is not that of a %q, %q or %q", ErrSegment, format, withCharges, withUnanswered)
+	if !ok || len(line) > maxHeadLine || json.Unmarshal(line, &h) != nil || h.Format != format {
+		return nil, fmt.Errorf("%w: its first line is not that of a %q", ErrSegment, format)
 	}
 	z, err := zstd.NewReader(bytes.NewReader(packed), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxSegment))
 	if err != nil {
@@ -131,7 +99,7 @@ func Decode(r io.Reader) (*Segment, error) {
 		return nil, fmt.Errorf("%w: %w", ErrSegment, err)
 	}
 	s := &Segment{Incarnation: h.Incarnation, Instances: h.Instances}
-	d := decoder{b: plain, layout: layoutOf(h.Format)}
+	d := decoder{b: plain}
 	for len(d.b) > 0 {
 		s.Ticks = append(s.Ticks, d.tick())
 		if d.bad {
@@ -146,7 +114,7 @@ func Decode(r io.Reader) (*Segment, error) {
 
 // appendTick writes a tick. That a leader begins with it is a row of the handle 0,
 // which is nobody's: earlier programs pass it over.
-func appendTick(b []byte, t Tick, l layout) []byte {
+func appendTick(b []byte, t Tick) []byte {
 	if t.Begins {
 		t.Rows = append([]TickRow{{}}, t.Rows...)
 	}
@@ -177,12 +145,23 @@ func appendTick(b []byte, t Tick, l layout) []byte {
 			for _, s := range []eligibility.Sketch{o.Reporters, o.Hurt, o.Refusing} {
 				b = binary.LittleEndian.AppendUint64(b, uint64(s))
 			}
-			if l.unanswered {
-				b = binary.AppendUvarint(b, uint64(o.Unanswered))
+			for _, n := range []uint32{o.Unanswered, o.PeerResults, o.PeerFailed} {
+				b = binary.AppendUvarint(b, uint64(n))
 			}
+			b = appendSources(b, o.Sources)
 		}
-		if l.charges {
-			b = appendCharged(b, r.Charged)
+		b = appendCharged(b, r.Charged)
+	}
+	return b
+}
+
+func appendSources(b []byte, sources eligibility.Sources) []byte {
+	b = binary.AppendUvarint(b, uint64(len(sources)))
+	for _, s := range sources {
+		b = binary.AppendUvarint(b, uint64(len(s.Identity)))
+		b = append(b, s.Identity...)
+		for _, n := range []uint64{s.Results, s.Failed, s.Compared, s.Expected} {
+			b = binary.AppendUvarint(b, n)
 		}
 	}
 	return b
@@ -210,7 +189,6 @@ func flag(on bool) byte {
 type decoder struct {
 	b   []byte
 	bad bool
-	layout
 }
 
 func (d *decoder) number() uint64 {
@@ -285,12 +263,15 @@ func (d *decoder) row() TickRow {
 		for _, s := range []*eligibility.Sketch{&o.Reporters, &o.Hurt, &o.Refusing} {
 			*s = eligibility.Sketch(binary.LittleEndian.Uint64(d.bytes(8)))
 		}
-		if d.unanswered {
-			o.Unanswered = uint32(d.number())
+		o.Unanswered, o.PeerResults, o.PeerFailed = uint32(d.number()), uint32(d.number()), uint32(d.number())
+		for range d.count() {
+			s := eligibility.Source{Identity: string(d.bytes(d.count()))}
+			s.Results, s.Failed, s.Compared, s.Expected = d.number(), d.number(), d.number(), d.number()
+			o.Sources = append(o.Sources, s)
 		}
 		r.Outcomes = append(r.Outcomes, o)
 	}
-	if d.charges && d.bytes(1)[0] == 1 {
+	if d.bytes(1)[0] == 1 {
 		r.Charged = &eligibility.Charged{Revision: d.bytes(1)[0] == 1, Caller: string(d.bytes(d.count()))}
 		r.Charged.Results, r.Charged.Failed = uint32(d.number()), uint32(d.number())
 	}

@@ -111,7 +111,7 @@ func (f *fan) seal() *pb.ReportMergedRequest {
 	for _, x := range told {
 		row := &pb.MergedRow{
 			Instance: x.Instance, Ok: x.OK, Failed: x.Failed, Reporters: uint64(x.Reporters), Hurt: uint64(x.Hurt), Refusing: uint64(x.Refusing),
-			Compared: x.Compared, Expected: x.Expected,
+			Compared: x.Compared, Expected: x.Expected, Sources: witness.ToSources(x.Sources),
 		}
 		witness.ToApart(row, x.Apart)
 		m.Rows = append(m.Rows, row)

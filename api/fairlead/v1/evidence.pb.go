@@ -393,9 +393,11 @@ type MergedRow struct {
 	// What those saw most of whose results of the service failed in the second, by
 	// their zones, and again by their revisions; and what the others saw. All three
 	// are missing where there are no such, and of a relay that does not tell them.
-	Zones         []*MergedPart `protobuf:"bytes,9,rep,name=zones,proto3" json:"zones,omitempty"`
-	Revisions     []*MergedPart `protobuf:"bytes,10,rep,name=revisions,proto3" json:"revisions,omitempty"`
-	Well          *MergedPart   `protobuf:"bytes,11,opt,name=well,proto3" json:"well,omitempty"`
+	Zones     []*MergedPart `protobuf:"bytes,9,rep,name=zones,proto3" json:"zones,omitempty"`
+	Revisions []*MergedPart `protobuf:"bytes,10,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	Well      *MergedPart   `protobuf:"bytes,11,opt,name=well,proto3" json:"well,omitempty"`
+	// The identities that reported the most failures; at most 8.
+	Sources       []*FailureSource `protobuf:"bytes,12,rep,name=sources,proto3" json:"sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,26 +509,113 @@ func (x *MergedRow) GetWell() *MergedPart {
 	return nil
 }
 
+func (x *MergedRow) GetSources() []*FailureSource {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
+// FailureSource sums the reports of one identity that contained failures.
+type FailureSource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ROLE/NAME, from the reporter's certificate.
+	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	Results  uint64 `protobuf:"varint,2,opt,name=results,proto3" json:"results,omitempty"`
+	Failed   uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	// As in MergedRow.
+	Compared      uint64 `protobuf:"varint,4,opt,name=compared,proto3" json:"compared,omitempty"`
+	Expected      uint64 `protobuf:"varint,5,opt,name=expected,proto3" json:"expected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailureSource) Reset() {
+	*x = FailureSource{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailureSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailureSource) ProtoMessage() {}
+
+func (x *FailureSource) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailureSource.ProtoReflect.Descriptor instead.
+func (*FailureSource) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FailureSource) GetIdentity() string {
+	if x != nil {
+		return x.Identity
+	}
+	return ""
+}
+
+func (x *FailureSource) GetResults() uint64 {
+	if x != nil {
+		return x.Results
+	}
+	return 0
+}
+
+func (x *FailureSource) GetFailed() uint64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *FailureSource) GetCompared() uint64 {
+	if x != nil {
+		return x.Compared
+	}
+	return 0
+}
+
+func (x *FailureSource) GetExpected() uint64 {
+	if x != nil {
+		return x.Expected
+	}
+	return 0
+}
+
 // MergedPart is what some of a row's reporters saw.
 type MergedPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Caller is the place of the name in the batch's callers, from 1; 0 is of no
 	// name, and of those for whom there was no place.
-	Caller        uint32 `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Ok            uint32 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
-	Failed        uint32 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	Reporters     uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	Hurt          uint64 `protobuf:"fixed64,5,opt,name=hurt,proto3" json:"hurt,omitempty"`
-	Refusing      uint64 `protobuf:"fixed64,6,opt,name=refusing,proto3" json:"refusing,omitempty"`
-	Compared      uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
-	Expected      uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
+	Caller        uint32           `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
+	Ok            uint32           `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
+	Failed        uint32           `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	Reporters     uint64           `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
+	Hurt          uint64           `protobuf:"fixed64,5,opt,name=hurt,proto3" json:"hurt,omitempty"`
+	Refusing      uint64           `protobuf:"fixed64,6,opt,name=refusing,proto3" json:"refusing,omitempty"`
+	Compared      uint32           `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
+	Expected      uint64           `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
+	Sources       []*FailureSource `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MergedPart) Reset() {
 	*x = MergedPart{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +627,7 @@ func (x *MergedPart) String() string {
 func (*MergedPart) ProtoMessage() {}
 
 func (x *MergedPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +640,7 @@ func (x *MergedPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergedPart.ProtoReflect.Descriptor instead.
 func (*MergedPart) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MergedPart) GetCaller() uint32 {
@@ -610,6 +699,13 @@ func (x *MergedPart) GetExpected() uint64 {
 	return 0
 }
 
+func (x *MergedPart) GetSources() []*FailureSource {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
 // MergedGroup is what callers of one zone, or of one revision, saw of a service.
 type MergedGroup struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -628,7 +724,7 @@ type MergedGroup struct {
 
 func (x *MergedGroup) Reset() {
 	*x = MergedGroup{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +736,7 @@ func (x *MergedGroup) String() string {
 func (*MergedGroup) ProtoMessage() {}
 
 func (x *MergedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +749,7 @@ func (x *MergedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergedGroup.ProtoReflect.Descriptor instead.
 func (*MergedGroup) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MergedGroup) GetService() string {
@@ -713,7 +809,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +821,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +834,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 type ProbeRequest struct {
@@ -755,7 +851,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +863,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +876,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -853,7 +949,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +961,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +974,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProberHello) GetName() string {
@@ -921,7 +1017,7 @@ type ProbeLooks struct {
 
 func (x *ProbeLooks) Reset() {
 	*x = ProbeLooks{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -933,7 +1029,7 @@ func (x *ProbeLooks) String() string {
 func (*ProbeLooks) ProtoMessage() {}
 
 func (x *ProbeLooks) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -946,7 +1042,7 @@ func (x *ProbeLooks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeLooks.ProtoReflect.Descriptor instead.
 func (*ProbeLooks) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProbeLooks) GetNumber() uint64 {
@@ -982,7 +1078,7 @@ type ProbeLook struct {
 
 func (x *ProbeLook) Reset() {
 	*x = ProbeLook{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -994,7 +1090,7 @@ func (x *ProbeLook) String() string {
 func (*ProbeLook) ProtoMessage() {}
 
 func (x *ProbeLook) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1007,7 +1103,7 @@ func (x *ProbeLook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeLook.ProtoReflect.Descriptor instead.
 func (*ProbeLook) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProbeLook) GetInstance() uint32 {
@@ -1060,7 +1156,7 @@ type ProberBeat struct {
 
 func (x *ProberBeat) Reset() {
 	*x = ProberBeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1072,7 +1168,7 @@ func (x *ProberBeat) String() string {
 func (*ProberBeat) ProtoMessage() {}
 
 func (x *ProberBeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1085,7 +1181,7 @@ func (x *ProberBeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberBeat.ProtoReflect.Descriptor instead.
 func (*ProberBeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 type ProbeResponse struct {
@@ -1102,7 +1198,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1210,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1223,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1203,7 +1299,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1311,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1324,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1283,7 +1379,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1391,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1404,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1365,7 +1461,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1473,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1486,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeCheck) GetKind() string {
@@ -1416,7 +1512,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1524,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1537,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -1479,7 +1575,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05calls\x18\x05 \x01(\x04R\x05calls\x12\x18\n" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x120\n" +
-	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\xe8\x02\n" +
+	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\x9e\x03\n" +
 	"\tMergedRow\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
@@ -1492,7 +1588,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05zones\x18\t \x03(\v2\x17.fairlead.v1.MergedPartR\x05zones\x125\n" +
 	"\trevisions\x18\n" +
 	" \x03(\v2\x17.fairlead.v1.MergedPartR\trevisions\x12+\n" +
-	"\x04well\x18\v \x01(\v2\x17.fairlead.v1.MergedPartR\x04well\"\xd2\x01\n" +
+	"\x04well\x18\v \x01(\v2\x17.fairlead.v1.MergedPartR\x04well\x124\n" +
+	"\asources\x18\f \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\"\x95\x01\n" +
+	"\rFailureSource\x12\x1a\n" +
+	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
+	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
+	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1a\n" +
+	"\bcompared\x18\x04 \x01(\x04R\bcompared\x12\x1a\n" +
+	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\x88\x02\n" +
 	"\n" +
 	"MergedPart\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\rR\x06caller\x12\x0e\n" +
@@ -1502,7 +1605,8 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x04hurt\x18\x05 \x01(\x06R\x04hurt\x12\x1a\n" +
 	"\brefusing\x18\x06 \x01(\x06R\brefusing\x12\x1a\n" +
 	"\bcompared\x18\a \x01(\rR\bcompared\x12\x1a\n" +
-	"\bexpected\x18\b \x01(\x04R\bexpected\"\xc5\x01\n" +
+	"\bexpected\x18\b \x01(\x04R\bexpected\x124\n" +
+	"\asources\x18\t \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\"\xc5\x01\n" +
 	"\vMergedGroup\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\bR\brevision\x12\x16\n" +
@@ -1586,7 +1690,7 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
@@ -1594,53 +1698,56 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*ReportOutcomesResponse)(nil), // 3: fairlead.v1.ReportOutcomesResponse
 	(*ReportMergedRequest)(nil),    // 4: fairlead.v1.ReportMergedRequest
 	(*MergedRow)(nil),              // 5: fairlead.v1.MergedRow
-	(*MergedPart)(nil),             // 6: fairlead.v1.MergedPart
-	(*MergedGroup)(nil),            // 7: fairlead.v1.MergedGroup
-	(*ReportMergedResponse)(nil),   // 8: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 9: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 10: fairlead.v1.ProberHello
-	(*ProbeLooks)(nil),             // 11: fairlead.v1.ProbeLooks
-	(*ProbeLook)(nil),              // 12: fairlead.v1.ProbeLook
-	(*ProberBeat)(nil),             // 13: fairlead.v1.ProberBeat
-	(*ProbeResponse)(nil),          // 14: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 15: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 16: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 17: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 18: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 19: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 20: google.protobuf.Duration
+	(*FailureSource)(nil),          // 6: fairlead.v1.FailureSource
+	(*MergedPart)(nil),             // 7: fairlead.v1.MergedPart
+	(*MergedGroup)(nil),            // 8: fairlead.v1.MergedGroup
+	(*ReportMergedResponse)(nil),   // 9: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 10: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 11: fairlead.v1.ProberHello
+	(*ProbeLooks)(nil),             // 12: fairlead.v1.ProbeLooks
+	(*ProbeLook)(nil),              // 13: fairlead.v1.ProbeLook
+	(*ProberBeat)(nil),             // 14: fairlead.v1.ProberBeat
+	(*ProbeResponse)(nil),          // 15: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 16: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 18: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
+	(*Epoch)(nil),                  // 20: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.OutcomeRow
 	5,  // 1: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedRow
-	7,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.MergedGroup
-	6,  // 3: fairlead.v1.MergedRow.zones:type_name -> fairlead.v1.MergedPart
-	6,  // 4: fairlead.v1.MergedRow.revisions:type_name -> fairlead.v1.MergedPart
-	6,  // 5: fairlead.v1.MergedRow.well:type_name -> fairlead.v1.MergedPart
-	10, // 6: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	11, // 7: fairlead.v1.ProbeRequest.looks:type_name -> fairlead.v1.ProbeLooks
-	13, // 8: fairlead.v1.ProbeRequest.beat:type_name -> fairlead.v1.ProberBeat
-	19, // 9: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	12, // 10: fairlead.v1.ProbeLooks.looks:type_name -> fairlead.v1.ProbeLook
-	0,  // 11: fairlead.v1.ProbeLook.result:type_name -> fairlead.v1.ProbeResult
-	15, // 12: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	18, // 13: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	13, // 14: fairlead.v1.ProbeResponse.beat:type_name -> fairlead.v1.ProberBeat
-	19, // 15: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	16, // 16: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	17, // 17: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	20, // 18: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	1,  // 19: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	4,  // 20: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	9,  // 21: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	3,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	8,  // 23: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	14, // 24: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	22, // [22:25] is the sub-list for method output_type
-	19, // [19:22] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	8,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.MergedGroup
+	7,  // 3: fairlead.v1.MergedRow.zones:type_name -> fairlead.v1.MergedPart
+	7,  // 4: fairlead.v1.MergedRow.revisions:type_name -> fairlead.v1.MergedPart
+	7,  // 5: fairlead.v1.MergedRow.well:type_name -> fairlead.v1.MergedPart
+	6,  // 6: fairlead.v1.MergedRow.sources:type_name -> fairlead.v1.FailureSource
+	6,  // 7: fairlead.v1.MergedPart.sources:type_name -> fairlead.v1.FailureSource
+	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	12, // 9: fairlead.v1.ProbeRequest.looks:type_name -> fairlead.v1.ProbeLooks
+	14, // 10: fairlead.v1.ProbeRequest.beat:type_name -> fairlead.v1.ProberBeat
+	20, // 11: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	13, // 12: fairlead.v1.ProbeLooks.looks:type_name -> fairlead.v1.ProbeLook
+	0,  // 13: fairlead.v1.ProbeLook.result:type_name -> fairlead.v1.ProbeResult
+	16, // 14: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	19, // 15: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	14, // 16: fairlead.v1.ProbeResponse.beat:type_name -> fairlead.v1.ProberBeat
+	20, // 17: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	17, // 18: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	18, // 19: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	21, // 20: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	1,  // 21: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	4,  // 22: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	10, // 23: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	3,  // 24: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	9,  // 25: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	15, // 26: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	24, // [24:27] is the sub-list for method output_type
+	21, // [21:24] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1649,12 +1756,12 @@ func file_fairlead_v1_evidence_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[8].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Looks)(nil),
 		(*ProbeRequest_Beat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[13].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Beat)(nil),
@@ -1665,7 +1772,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

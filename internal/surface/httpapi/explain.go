@@ -47,5 +47,5 @@ func (a *API) findings(name string) (lines []string) {
 	for _, m := range a.Discovery.Misfits(name) {
 		lines = append(lines, m.Text)
 	}
-	return lines
+	return append(lines, a.outlierFindings(name)...)
 }

@@ -30,6 +30,7 @@ func toPart(p evidence.Part) *pb.MergedPart {
 	return &pb.MergedPart{
 		Caller: uint32(p.Caller), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
 		Reporters: uint64(p.Reporters), Hurt: uint64(p.Hurt), Refusing: uint64(p.Refusing),
+		Sources: ToSources(p.Sources),
 	}
 }
 
@@ -44,6 +45,7 @@ func part(m *pb.MergedPart) evidence.Part {
 	return evidence.Part{Caller: int(m.GetCaller()), Outcomes: eligibility.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
 		Reporters: eligibility.Sketch(m.GetReporters()), Hurt: eligibility.Sketch(m.GetHurt()), Refusing: eligibility.Sketch(m.GetRefusing()),
+		Sources: Sources(m.GetSources()),
 	}}
 }
 
@@ -65,6 +67,28 @@ func Groups(all []*pb.MergedGroup) (out []evidence.Group) {
 			Service: m.GetService(), Revision: m.GetRevision(), Caller: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
 			Reporters: eligibility.Sketch(m.GetReporters()), Failing: eligibility.Sketch(m.GetFailing()),
 		})
+	}
+	return out
+}
+
+// ToSources converts failure sources to protobuf.
+func ToSources(all eligibility.Sources) (out []*pb.FailureSource) {
+	for _, s := range all {
+		out = append(out, &pb.FailureSource{
+			Identity: s.Identity, Results: s.Results, Failed: s.Failed,
+			Compared: s.Compared, Expected: s.Expected,
+		})
+	}
+	return out
+}
+
+// Sources converts failure sources from protobuf.
+func Sources(all []*pb.FailureSource) (out eligibility.Sources) {
+	for _, m := range all {
+		out = append(out, eligibility.Source{Identity: m.GetIdentity(), Sample: eligibility.Sample{
+			Results: m.GetResults(), Failed: m.GetFailed(),
+			Compared: m.GetCompared(), Expected: m.GetExpected(),
+		}})
 	}
 	return out
 }

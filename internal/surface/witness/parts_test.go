@@ -12,6 +12,7 @@ import (
 
 func TestWhatCallersOfEachZoneSawComesAcrossTheWire(t *testing.T) {
 	some := eligibility.Outcomes{OK: 5, Failed: 3, Compared: 8, Expected: 3000, Reporters: 3, Hurt: 3, Refusing: 1}
+	some.Sources = eligibility.Sources{{Identity: "service/web", Sample: some.Sample()}}
 	for name, apart := range map[string]evidence.Apart{
 		"nothing is told apart": {},
 		"two zones and others": {

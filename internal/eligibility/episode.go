@@ -1,0 +1,100 @@
+package eligibility
+
+import "slices"
+
+// Episode accumulates results for as long as an instance fails more often than its peers. It is
+// bounded by the number of results rather than by time, so low traffic delays detection but does
+// not prevent it. Copies of a [State] share it, so it is immutable.
+type Episode struct {
+	Start int64 // tick
+	Sample
+	PeerResults, PeerFailed uint64 // at the service's other instances during the episode
+	Sources                 Sources
+}
+
+const (
+	// maxEpisodeResults is the size above which an episode's counts are halved.
+	maxEpisodeResults = 1000
+	// maxEpisodeGap is the number of seconds without results that ends an episode.
+	maxEpisodeGap = 600
+	// outlierZ is the z-score that makes an instance an outlier. It is high because the test is
+	// repeated every second.
+	outlierZ = 5
+	// corroborationZ must remain after the workload with the most failures is left out.
+	corroborationZ = 4
+)
+
+// extend returns the episode after one more row, or nil if the instance does not stand out.
+// The receiver may be nil.
+func (e *Episode) extend(c *Terms, x *Outcomes, now int64) *Episode {
+	if e == nil && x.Failed == 0 {
+		return nil
+	}
+	next := Episode{Start: now}
+	if e != nil {
+		next = *e
+	}
+	if next.Results > maxEpisodeResults {
+		next.halve()
+	}
+	next.Sample = next.plus(x.Sample())
+	next.PeerResults += uint64(x.PeerResults)
+	next.PeerFailed += uint64(x.PeerFailed)
+	if next.failureRate() < max(c.In, next.baseline(next.Sample)+c.Worse/2) {
+		return nil
+	}
+	next.Sources = next.Sources.Merge(x.Sources)
+	return new(next)
+}
+
+func (e *Episode) halve() {
+	e.Sample, e.PeerResults, e.PeerFailed = e.halved(), e.PeerResults/2, e.PeerFailed/2
+	e.Sources = slices.Clone(e.Sources)
+	for i := range e.Sources {
+		e.Sources[i].Sample = e.Sources[i].halved()
+	}
+	e.Sources = slices.DeleteFunc(e.Sources, func(s Source) bool { return s.Failed == 0 })
+}
+
+// baseline is the failure rate that s would have at a typical peer: the higher of the peers' rate
+// over the episode, and their rate for the same reporters in the same seconds. The first exists at
+// any traffic level. The second accounts for faulty clients and for the start of a shared outage.
+func (e *Episode) baseline(s Sample) Permille {
+	rate := share(sum(e.PeerFailed), sum(e.PeerResults))
+	if 2*s.Compared >= s.Results {
+		rate = max(rate, share(sum(s.Expected), sum(s.Compared*1000)))
+	}
+	return rate
+}
+
+// exceedsBaseline is a two-proportion z-test of s, which is all or part of the episode's sample.
+func (e *Episode) exceedsBaseline(s Sample, z uint64) bool {
+	rate, baseline := uint64(s.failureRate()), uint64(e.baseline(s))
+	if rate <= baseline {
+		return false
+	}
+	// Use the larger of the variances at the baseline and midway between the rates. With the pooled
+	// rate, a few failures would be significant against a large fleet.
+	gap, mid := rate-baseline, (rate+baseline+1)/2
+	variance := max(mid*(1000-mid), baseline*(1000-baseline))
+	peerShare := uint64(share(sum(e.PeerResults), sum(e.PeerResults+e.Results)))
+	return gap*gap*s.Results*peerShare > z*z*variance*1000
+}
+
+// corroborated reports whether the evidence holds without the workload identity that reported the
+// most failures. Counting reporters would not do: any stray error would confirm a false report.
+func (e *Episode) corroborated(c *Terms) bool {
+	i := slices.IndexFunc(e.Sources, func(s Source) bool { return !s.isGateway() })
+	if i < 0 {
+		return true
+	}
+	rest := e.minus(e.Sources[i].Sample)
+	return rest.failureRate() >= c.In && e.exceedsBaseline(rest, corroborationZ)
+}
+
+func (e *Episode) sources() Sources {
+	if e == nil {
+		return nil
+	}
+	return e.Sources
+}

@@ -1,0 +1,83 @@
+package eligibility
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// Sample counts request results at one instance. Compared and Expected are as in [Outcomes].
+type Sample struct{ Results, Failed, Compared, Expected uint64 }
+
+// Sample returns the row's counts.
+func (x Outcomes) Sample() Sample {
+	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
+}
+
+func (s Sample) plus(o Sample) Sample {
+	return Sample{s.Results + o.Results, s.Failed + o.Failed, s.Compared + o.Compared, s.Expected + o.Expected}
+}
+
+func (s Sample) minus(o Sample) Sample {
+	sub := func(a, b uint64) uint64 { return a - min(a, b) }
+	return Sample{
+		sub(s.Results, o.Results), sub(s.Failed, o.Failed),
+		sub(s.Compared, o.Compared), sub(s.Expected, o.Expected),
+	}
+}
+
+func (s Sample) halved() Sample {
+	return Sample{s.Results / 2, s.Failed / 2, s.Compared / 2, s.Expected / 2}
+}
+
+func (s Sample) failureRate() Permille { return share(sum(s.Failed), sum(s.Results)) }
+
+// Source sums the reports of one identity that contained failures.
+type Source struct {
+	Identity string // ROLE/NAME
+	Sample
+}
+
+func (s Source) isGateway() bool { return strings.HasPrefix(s.Identity, "gateway/") }
+
+// MaxSources limits the length of [Sources].
+const MaxSources = 8
+
+// Sources lists the identities that reported the most failures, in descending order. Lists are
+// shared and must not be modified.
+type Sources []Source
+
+// Merge returns the sum of two lists.
+func (ss Sources) Merge(more Sources) Sources {
+	if len(more) == 0 {
+		return ss
+	}
+	out := append(make(Sources, 0, len(ss)+len(more)), ss...)
+	for _, s := range more {
+		if i := slices.IndexFunc(out, func(o Source) bool { return o.Identity == s.Identity }); i >= 0 {
+			out[i].Sample = out[i].plus(s.Sample)
+		} else {
+			out = append(out, s)
+		}
+	}
+	slices.SortFunc(out, func(a, b Source) int {
+		return cmp.Or(cmp.Compare(b.Failed, a.Failed), cmp.Compare(a.Identity, b.Identity))
+	})
+	return out[:min(len(out), MaxSources)]
+}
+
+// attribution names the identities, as a suffix for an explanation.
+func (ss Sources) attribution() string {
+	if len(ss) == 0 {
+		return ""
+	}
+	names := make([]string, len(ss))
+	for i, s := range ss {
+		names[i] = s.Identity
+	}
+	text := "; failures reported by " + strings.Join(names, ", ")
+	if len(ss) == MaxSources {
+		text += " and possibly others"
+	}
+	return text
+}
