@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -53,7 +54,8 @@ func TestAnInstanceThatFailsAThirdOfItsRequestsIsToldFromItsSiblingsAndWhy(t *te
 	}
 	ill := w.status("hello").Instances[0]
 	eventually(t, "outcomes of all three are known", func() bool {
-		return strings.Contains(w.must("explain", "hello/"+ill.ID).stdout, "0% of about")
+		// A long clean history makes the failure rate rise gradually, through the degraded state.
+		return regexp.MustCompile(`0% of about [2-9]\d\d`).MatchString(w.must("explain", "hello/"+ill.ID).stdout)
 	})
 
 	if err := syscall.Kill(ill.Pid, syscall.SIGUSR1); err != nil {

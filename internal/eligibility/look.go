@@ -119,8 +119,9 @@ func (s *State) hushed() bool {
 func (l *look) silentAndFailing(c *Terms, s *State, now int64) bool {
 	wasSeen := c.callersDecide() && s.Probes.Last != 0 && s.Outcomes.Last-max(s.Probes.Last, c.Began) > int64(c.SilentAfter)
 	suspected := s.Probes.Waiting != 0 && now-s.Probes.Waiting <= int64(c.SilentAfter)
-	few := l.count >= few && l.failed >= c.OutByOutcomes && l.worse >= c.Worse && l.significant && l.corroborated
-	return c.Profile.Probe && (wasSeen || suspected) && !l.callersSilent && few && l.quorum && s.Outcomes.LastBad == s.Outcomes.Last
+	few := l.count >= few && l.failed >= c.OutByOutcomes && l.worse >= c.Worse && l.significant
+	return c.Profile.Probe && (wasSeen || suspected) && !l.callersSilent && few && l.corroborated && l.quorum &&
+		s.Outcomes.LastBad == s.Outcomes.Last
 }
 
 // callersAgree reports whether callers say likewise as the probers, with less to go by

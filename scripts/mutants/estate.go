@@ -76,7 +76,7 @@ func beliefs() []mutant {
 		},
 		{
 			"one caller of many puts nobody out while probers are silent", lookGo,
-			"&& few && l.quorum &&", "&& few &&", inEligibility, "TestTheFoldDoesWhatItsScriptsSay/one-caller-of-many-removes-nothing-while-probers-are-silent",
+			"&& few && l.corroborated && l.quorum &&", "&& few &&", inEligibility, "TestTheFoldDoesWhatItsScriptsSay/one-caller-of-many-removes-nothing-while-probers-are-silent",
 		},
 		{
 			"callers whose last word was a failure confirm a refusal", lookGo,
