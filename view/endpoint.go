@@ -79,6 +79,8 @@ type Service struct {
 	// AnyZone has callers pick from all zones alike; else they prefer their own.
 	// Like Callers it is in no digest, which holders of earlier programs compute too.
 	AnyZone bool `json:"anyZone,omitempty"`
+	// GuardFloor limits health removals in clients. Like Callers, it is not part of the digest.
+	GuardFloor GuardFloor `json:"guardFloor,omitempty"`
 	// Tags of the service's route, by name. Like Callers they are in no digest.
 	Tags []Tag `json:"tags,omitempty"`
 	// Shares of the route: which part of the requests goes to which revisions. What

@@ -15,10 +15,9 @@ import (
 //
 //   - An empty set empties nothing unless it says that the service is deleted
 //     or has no instances by intent.
-//   - Within ten minutes health may take at most half of what there is; who
-//     would be beyond that stays. An instance that is told no more, rather than
-//     told to be out, has ended or leaves by plan: it goes at once, and counts
-//     no more.
+//   - Health removals (endpoints listed with weight 0) within ten minutes cannot take the
+//     service below the view's [GuardFloor]. An endpoint that is no longer listed was removed by
+//     its source or by plan: it leaves at once and does not count towards the floor.
 //   - Under another incarnation nothing is explained by its absence.
 //   - What another region says is not taken: its callers are others.
 type HeldService struct {
@@ -26,6 +25,9 @@ type HeldService struct {
 	left          map[string]time.Duration // :: endpoint → when health took it out of rotation
 	tops          []Version                // the highest taken of each incarnation, the one heard last is last
 	objection     string
+	// inherited holds the IDs of endpoints from an earlier incarnation that the current one has
+	// never listed. Their absence is not a removal.
+	inherited map[string]bool
 }
 
 // takenWindow is for how long what health took counts.
@@ -88,6 +90,7 @@ func (h *HeldService) guard(before *HeldService, now time.Duration) {
 	if was == nil || h.told.Deleted || h.told.Empty {
 		return
 	}
+	h.inherit(before)
 	if len(h.told.Endpoints) == 0 && was.InRotation() > 0 {
 		h.left = before.left
 		h.keep(slices.DeleteFunc(slices.Clone(was.Endpoints), func(e Endpoint) bool { return !e.In() }))
@@ -96,8 +99,17 @@ func (h *HeldService) guard(before *HeldService, now time.Duration) {
 	}
 	taken := h.taken(before, now)
 	in := h.told.InRotation()
-	if floor := (in + len(h.left) + 1) / 2; in < floor && len(taken) > 0 {
-		kept := taken[:min(floor-in, len(taken))]
+	var kept []Endpoint
+	for _, e := range taken {
+		floor := h.told.GuardFloor
+		if h.inherited[e.ID] { // not a health removal, so the policy does not apply
+			floor = defaultFraction
+		}
+		if in+len(kept) < floor.of(in+len(h.left)) {
+			kept = append(kept, e)
+		}
+	}
+	if len(kept) > 0 {
 		h.objection = fmt.Sprintf("health would leave %d in rotation, and take %d within ten minutes: %d of these stay", in, len(h.left), len(kept))
 		h.keep(kept)
 		for _, e := range kept {
@@ -106,15 +118,33 @@ func (h *HeldService) guard(before *HeldService, now time.Duration) {
 	}
 }
 
+// inherit computes h.inherited from the previous state.
+func (h *HeldService) inherit(before *HeldService) {
+	foreign := before.told.Version.Against(h.told.Version) == Foreign
+	if !foreign && len(before.inherited) == 0 {
+		return
+	}
+	h.inherited = map[string]bool{}
+	add := func(id string) {
+		if _, listed := h.told.Endpoint(id); !listed && (foreign || before.inherited[id]) {
+			h.inherited[id] = true
+		}
+	}
+	for _, e := range before.serving.Endpoints {
+		add(e.ID)
+	}
+	for id := range before.left {
+		add(id)
+	}
+}
+
 // taken are the endpoints that were in rotation and are not, without that
 // being explained; those of the last ten minutes are noted.
 func (h *HeldService) taken(before *HeldService, now time.Duration) (taken []Endpoint) {
 	h.left = map[string]time.Duration{}
-	foreign := before.told.Version.Against(h.told.Version) == Foreign
-	explained := func(id string) bool { // it was told by this incarnation, and is no more
-		_, was := before.told.Endpoint(id)
-		_, is := h.told.Endpoint(id)
-		return was && !is && !foreign
+	explained := func(id string) bool {
+		_, listed := h.told.Endpoint(id)
+		return !listed && !h.inherited[id]
 	}
 	for id, at := range before.left {
 		if t, _ := h.told.Endpoint(id); !t.In() && !explained(id) && now-at <= takenWindow {
@@ -166,11 +196,14 @@ type ServiceSnapshot struct {
 	Left      []string  `json:"left,omitempty"`
 	Objection string    `json:"objection,omitempty"`
 	Tops      []Version `json:"tops"`
+	// Inherited lists the endpoints known only from an earlier incarnation, sorted.
+	Inherited []string `json:"inherited,omitempty"`
 }
 
 // Snapshot makes what RestoreService reads; h is not nil.
 func (h *HeldService) Snapshot() ServiceSnapshot {
 	s := ServiceSnapshot{Told: *h.told, Left: slices.Sorted(maps.Keys(h.left)), Objection: h.objection, Tops: h.tops}
+	s.Inherited = slices.Sorted(maps.Keys(h.inherited))
 	for _, e := range h.serving.Endpoints {
 		if t, told := h.told.Endpoint(e.ID); !told || t != e {
 			s.Kept = append(s.Kept, e)
@@ -186,6 +219,10 @@ func RestoreService(s ServiceSnapshot, now time.Duration) *HeldService {
 	h := &HeldService{told: &s.Told, serving: &s.Told, left: make(map[string]time.Duration, len(s.Left)), objection: s.Objection, tops: s.Tops}
 	for _, id := range s.Left {
 		h.left[id] = now
+	}
+	h.inherited = make(map[string]bool, len(s.Inherited))
+	for _, id := range s.Inherited {
+		h.inherited[id] = true
 	}
 	if len(s.Kept) > 0 {
 		h.keep(s.Kept)

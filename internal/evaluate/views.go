@@ -84,11 +84,14 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 // tell puts into a view what its service's policy and its route say to callers.
 func (s *service) tell(v *view.Service) {
 	v.Callers, v.AnyZone, v.Tags, v.Shares = s.callers, s.anyZone, s.tags, s.shares
+	v.GuardFloor = s.assembler.Floor()
 }
 
 // told says whether a view says that.
 func (s *service) told(v *view.Service) bool {
-	return v.AnyZone == s.anyZone && slices.Equal(v.Callers, s.callers) && view.EqualTags(v.Tags, s.tags) && view.EqualShares(v.Shares, s.shares)
+	return v.AnyZone == s.anyZone && slices.Equal(v.Callers, s.callers) &&
+		v.GuardFloor == s.assembler.Floor() &&
+		view.EqualTags(v.Tags, s.tags) && view.EqualShares(v.Shares, s.shares)
 }
 
 // issue gives a view the next number.

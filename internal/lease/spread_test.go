@@ -2,6 +2,7 @@ package lease_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -62,10 +63,10 @@ func TestAViewSaysWhichInstancesOfAGroupAreOutAndWhichAreMarked(t *testing.T) {
 		},
 		Marks: []view.ZoneMark{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: ""}, {Group: "h", Zone: "", DegradedConfidence: true}},
 	}
-	if got := fmt.Sprint(lease.StandingsOf(s, "g", "")); got != "map[a:{1000 r1 true false} b:{300  false false} c:{0  false false}]" {
+	if got := fmt.Sprint(lease.StandingsOf(s, "g", "")); got != "map[a:{1000 r1 true false false} b:{300  false false false} c:{0  false false false}]" {
 		t.Errorf("g: %s", got)
 	}
-	if got := fmt.Sprint(lease.StandingsOf(s, "h", "")); got != "map[a:{1000 r1 true false} b:{300  true false} c:{0  false false}]" {
+	if got := fmt.Sprint(lease.StandingsOf(s, "h", "")); got != "map[a:{1000 r1 true false false} b:{300  true false false} c:{0  false false false}]" {
 		t.Errorf("h, whose zones are pooled: %s", got)
 	}
 	if lease.StandingsOf(nil, "g", "") != nil {
@@ -97,5 +98,19 @@ func TestAGatewaysZoneIsPreferredWhereItHasItsShareAndThePolicyDoesNotSayAny(t *
 	s.AnyZone, s.Marks = false, []view.ZoneMark{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: "y"}}
 	if x, y := away("x"), away("y"); x != "" || y != "abd" {
 		t.Errorf("x is marked: away from it are %q, and from y %q", x, y)
+	}
+}
+
+func TestQueue_FailsOpenOnlyWithGuardFloor(t *testing.T) {
+	for floor, want := range map[view.GuardFloor]bool{0: true, 200: true, view.NoFloor: false} {
+		q := benchQueue(2, 10)
+		v := &view.Service{GuardFloor: floor, Endpoints: []view.Endpoint{{ID: "i000"}, {ID: "i001"}}}
+		q.Consider(lease.StandingsOf(v, "g", ""))
+		isGrant := func(c lease.Command) bool { return c.Verb == lease.Grant }
+		got := slices.ContainsFunc(q.Arrive(&lease.Request{Deadline: time.Hour}, 0), isGrant) ||
+			slices.ContainsFunc(q.Relent(time.Minute), isGrant)
+		if got != want {
+			t.Errorf("floor %d: dispatched to an ineligible instance = %v, want %v", floor, got, want)
+		}
 	}
 }

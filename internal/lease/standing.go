@@ -20,6 +20,9 @@ type Standing struct {
 	// Away says that it stands in another zone than the one that is preferred:
 	// those of that zone are leased first, among the marked and among the others.
 	Away bool
+	// Excluded means that the instance gets no requests even if no other instance can serve them:
+	// it is out of rotation and the service has no guard floor.
+	Excluded bool
 }
 
 // rank in which it is leased: the lowest first.
@@ -46,7 +49,10 @@ func StandingsOf(s *view.Service, group, zone string) map[string]Standing {
 	prefer := prefers(s, group, zone)
 	out := make(map[string]Standing, len(s.Endpoints)) // :: instance → standing
 	for _, e := range s.Endpoints {
-		out[e.ID] = Standing{Weight: e.Weight, Revision: e.Revision, Marked: e.In() && s.Disregarded(group, e.Zone), Away: prefer && e.Zone != zone}
+		out[e.ID] = Standing{
+			Weight: e.Weight, Revision: e.Revision, Marked: e.In() && s.Disregarded(group, e.Zone),
+			Away: prefer && e.Zone != zone, Excluded: !e.In() && s.GuardFloor == view.NoFloor,
+		}
 	}
 	return out
 }
@@ -121,6 +127,7 @@ func (q *Queue) reopen() {
 		in.weight, in.rank = view.FullWeight, 0
 		if s, known := q.standings[in.ID]; known {
 			in.weight, in.rank = s.Weight, s.rank()
+			in.open = in.open && !s.Excluded
 		}
 		if r := q.records[in.ID]; r != nil && r.out {
 			in.weight = 0

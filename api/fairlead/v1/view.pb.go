@@ -2076,6 +2076,9 @@ type ViewChange struct {
 	Tags []*RouteTag `protobuf:"bytes,16,rep,name=tags,proto3" json:"tags,omitempty"`
 	// Shares of the service's route, all of them; none is not known.
 	Shares []*RouteShare `protobuf:"bytes,17,rep,name=shares,proto3" json:"shares,omitempty"`
+	// The fraction of endpoints, in thousandths, that a client keeps in rotation when health would
+	// remove more. 0 means one half; -1 means that there is no floor.
+	GuardFloor int32 `protobuf:"zigzag32,18,opt,name=guard_floor,json=guardFloor,proto3" json:"guard_floor,omitempty"`
 	// Epoch of the view, where it is another than the welcome's: a relay may hold
 	// a view of an earlier leader.
 	Epoch         *Epoch `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -2230,6 +2233,13 @@ func (x *ViewChange) GetShares() []*RouteShare {
 		return x.Shares
 	}
 	return nil
+}
+
+func (x *ViewChange) GetGuardFloor() int32 {
+	if x != nil {
+		return x.GuardFloor
+	}
+	return 0
 }
 
 func (x *ViewChange) GetEpoch() *Epoch {
@@ -3150,7 +3160,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12(\n" +
 	"\x05doors\x18\v \x01(\v2\x12.fairlead.v1.DoorsR\x05doors\"M\n" +
 	"\x14SubscriptionsRefused\x125\n" +
-	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.RefusedRouteR\bservices\"\xc9\x04\n" +
+	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.RefusedRouteR\bservices\"\xea\x04\n" +
 	"\n" +
 	"ViewChange\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1d\n" +
@@ -3172,7 +3182,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0fallowed_callers\x18\x0e \x03(\tR\x0eallowedCallers\x12\x19\n" +
 	"\bany_zone\x18\x0f \x01(\bR\aanyZone\x12)\n" +
 	"\x04tags\x18\x10 \x03(\v2\x15.fairlead.v1.RouteTagR\x04tags\x12/\n" +
-	"\x06shares\x18\x11 \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12(\n" +
+	"\x06shares\x18\x11 \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12\x1f\n" +
+	"\vguard_floor\x18\x12 \x01(\x11R\n" +
+	"guardFloor\x12(\n" +
 	"\x05epoch\x18\x14 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"<\n" +
 	"\bRouteTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +

@@ -24,6 +24,7 @@ var features = map[protoreflect.FullName]map[protoreflect.Name]string{
 	"fairlead.v1.ViewChange": {
 		"service": always, "base_epoch": always, "base_counter": always, "counter": always, "epoch": always, "deleted": always, "empty": always,
 		"put": always, "gone": always, "marks": always, "same_marks": always, "digest": always, "nature": always,
+		"guard_floor":     always,
 		"allowed_callers": always, // by who passes views on: nobody did before there were any
 		"shed":            "shed", "any_zone": "zones", "tags": "tags", "shares": "shares",
 	},
