@@ -53,6 +53,7 @@ func (c *controlRole) assemble() {
 	c.p.ops.Registry().MustRegister(c.views.Collector())
 	c.discovery = discovery.New(discovery.Config{
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts.Snapshots(), Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+		CheckPort: checkPort,
 	})
 	c.witness = witness.New(witness.Config{PeerName: peerName, Reporter: c.reporter, Merged: c.merged, Probing: c.probing()})
 	c.leader = control.New(wired(control.Config{

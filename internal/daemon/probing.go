@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -75,4 +76,13 @@ func resultOf(r pb.ProbeResult) eligibility.Result {
 		return eligibility.Refused
 	}
 	return eligibility.Refused + 1
+}
+
+// checkPort opens and closes a TCP connection.
+func checkPort(ctx context.Context, address string) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
 }

@@ -84,6 +84,9 @@ type term struct {
 	declaredBad time.Time           // since when one of them cannot be read; zero is that all can
 	away        bucketAway
 	over        bool // the term has ended
+
+	leaseRefusals map[string]int // consecutive refused port checks of expired leases, by instance ID
+	leasesRemoved uint64         // expired leases removed after refused port checks
 }
 
 // begin rebuilds from the recorded transitions and the kept ticks. Nil: ctx
@@ -95,6 +98,7 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 		known: map[string]bool{}, ended: map[string]int64{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, words: map[string]service.Word{}, answers: map[string]answered{}, details: map[string]string{}, renewed: map[string]int64{}, unroutedAs: map[string][]string{},
 	}
 	t.hostCache = map[string]*cachedHost{}
+	t.leaseRefusals = map[string]int{}
 	t.detection.begin(p.detected)
 	t.records = newRecords(l, p.log, t.living)
 	for {

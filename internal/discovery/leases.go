@@ -215,7 +215,7 @@ func (t *term) leases() {
 			}
 		}
 		many := int64(lapsed)
-		if ended > 1 && 2*ended > len(rows) {
+		if 2*ended > len(rows) {
 			many = lapsedMany
 		}
 		for _, x := range rows {
@@ -232,6 +232,7 @@ func (t *term) pass(x registry.Instance, age, lapse int64) {
 		delete(t.renewed, x.ID)
 	case age > LeaseFor && x.Missing == 0:
 		x.Missing = 1
+		t.leaseRefusals[x.ID] = 0
 		t.log.Info("a lease ended", "service", x.Service, "instance", x.ID, "address", x.Address)
 	default:
 		return

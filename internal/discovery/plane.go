@@ -110,6 +110,9 @@ type Config struct {
 	Hosts  Hosts
 	// Views takes what is published; nil means that nobody follows.
 	Views Publisher
+	// CheckPort opens and closes a TCP connection to the address of an expired lease. If it is
+	// nil, expired leases are removed only by age.
+	CheckPort func(ctx context.Context, address string) error
 	// Now numbers the first tick of an installation, and dates what people
 	// read; nil means time.Now. Nothing else is decided by it.
 	Now func() time.Time
@@ -168,6 +171,7 @@ func (p *Plane) Run(ctx context.Context, l Lead) {
 	beside.Go(func() { t.records.run(ctx) })
 	beside.Go(func() { t.keep(ctx) })
 	beside.Go(func() { t.assigning(ctx) })
+	beside.Go(func() { t.checkExpiredLeases(ctx) })
 	defer t.endProbers()
 	beside.Go(func() { t.outbox(ctx) })
 	defer p.cfg.Views.End()

@@ -43,6 +43,8 @@ type rig struct {
 	views        Publisher        // of the next plane; nil is nobody
 	now          func() time.Time // of the next plane; nil is the clock
 	leaving      []string         // slots that the next leader has on record as leaving
+
+	checkPort func(context.Context, string) error
 }
 
 func inRegion(t *testing.T, f func(r *rig)) {
@@ -76,7 +78,7 @@ func (r *rig) begin() *leading {
 	ctx, end := context.WithCancel(r.t.Context())
 	r.gathered = prometheus.NewRegistry()
 	l := &leading{
-		Plane: New(Config{Store: r.store, Bucket: r.bucket, Hosts: r.source(), Logger: r.logger, Metrics: r.gathered, Views: r.views, Now: r.now}),
+		Plane: New(Config{Store: r.store, Bucket: r.bucket, Hosts: r.source(), Logger: r.logger, Metrics: r.gathered, Views: r.views, Now: r.now, CheckPort: r.checkPort}),
 		lead:  &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving}, end: end, done: make(chan struct{}),
 	}
 	go func() {

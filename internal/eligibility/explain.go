@@ -178,7 +178,8 @@ func (s *State) next(c *Terms, l *look, now int64) string {
 	case s.Rule == Gone:
 		return "nothing: a new process is a new instance"
 	case s.Rule == LeaseEnded:
-		return "a renewal of its lease" + s.Before.then()
+		return "a renewal of its lease" + s.Before.then() +
+			"; it is removed if its port refuses connections"
 	case s.Rule == HeldOut:
 		return "the end of the hold" + s.Before.then()
 	case s.Rule == Starting:

@@ -170,6 +170,7 @@ func (e *Evaluator) Enter(row registry.Instance, recorded *eligibility.State) {
 	row.Service, row.Revision, row.Host, row.Zone = s.name, unique.Make(row.Revision).Value(), unique.Make(row.Host).Value(), unique.Make(row.Zone).Value()
 	s.moved = s.moved || row.Revision != x.row.Revision || row.Zone != x.row.Zone
 	x.row = row
+	s.removalConfirmed = false
 	s.mark(x)
 	e.schedule(row.Handle, x, e.now+1)
 	e.touched[row.Service] = true
@@ -238,6 +239,18 @@ func (e *Evaluator) Footing(handle uint32) (starting, enough bool) {
 	}
 	return x.state.Rule == eligibility.Starting, x.state.Enough(x.of.terms, e.now)
 }
+
+// PortEvidence returns [eligibility.State.PortEvidence] for an instance.
+func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
+	if x := e.instances.Get(handle); x != nil {
+		return x.state.PortEvidence(e.now)
+	}
+	return false, false
+}
+
+// ConfirmRemoval records that the row just entered for the service is a confirmed removal. If no
+// endpoint is left, the view is marked empty, so that clients drop their cached endpoints.
+func (e *Evaluator) ConfirmRemoval(name string) { e.service(name).removalConfirmed = true }
 
 // HoldOut has a person keep an instance out, or no longer.
 func (e *Evaluator) HoldOut(handle uint32, out bool) {

@@ -33,6 +33,7 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	}
 	out := Published{Assembly: s.assemble()}
 	target := &out.Assembly.View
+	target.Empty = target.Empty || s.removalConfirmed && len(target.Endpoints) == 0
 	way := out.Assembly.From(s.published)
 	way.Seal()
 	switch {
@@ -188,6 +189,8 @@ type service struct {
 	stale     []*instance   // whose members must be made again
 	published *view.Service
 	waiting   map[string]bool // :: instance → it leaves by plan, and its removal waits
+
+	removalConfirmed bool // see Evaluator.ConfirmRemoval
 }
 
 // mark has an instance's member made again.
