@@ -37,12 +37,12 @@ func TestWhatAHostThatIsGoneForGoodRanIsPlacedOnTheOtherWithItsCapacity(t *testi
 		p.back(instancesOf("hello"), noticed)
 	}
 	eventually(t, "what it ran is not shown as live any more", func() bool {
-		return len(on("h2")) == 0 && strings.Contains(p.must("status", "hello").stdout, " unheard ")
+		return len(on("h2")) == 0 && strings.Contains(p.must("status", "hello").stdout, " host-unreachable ")
 	})
 
 	c.more(200) // by those of the other
 	eventually(t, "four instances are live on the host that is left", func() bool { return len(on("h1")) == 4 })
-	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "host h2 said so") || !strings.Contains(out, "is not heard") {
+	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "on h2: host-unreachable") {
 		t.Errorf("what it last said is not told from what is heard:\n%s", out)
 	}
 	if out := p.must("events", "hello").stdout; !strings.Contains(out, "lost is host h2") {

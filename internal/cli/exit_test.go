@@ -297,12 +297,12 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 	for _, r := range append([][2]string{
 		{"deploy hello --env A=1 -- python3", ended}, // changes, and changes nothing the second time
 		{"get hello", "at by deleted generation hostNames instances paused round service template traffic"},
-		{"status hello", "alarms deleting deployment failedRelease generation hostNames instances missing needsOperator notes observedGeneration paused pinned refused revisions routes service stops traffic url view viewHolders wantedTraffic warm warmUntil"},
+		{"status hello", "alarms deleting deployment failedRelease generation health hostNames instances missing needsOperator notes observedGeneration paused pinned refused revisions routes service stops traffic url view viewHolders wantedTraffic warm warmUntil"},
 		{"revisions hello", "revisions"},
-		{"explain hello", "sections service summary"},
+		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},
 		{"routes hello", "callers more plan routers routes service stops unheard view"},
-		{"instances hello", "guards instances observing service"},
+		{"instances hello", "guards health instances observing service"},
 		{"history hello", "missing policies transitions"},
 		{"contract get hello", "contract declared service"},
 		{"flaps hello", "changes observing quarantines service"},

@@ -30,6 +30,7 @@ func (cmd *explainCmd) Run(c *call) error {
 	}
 	plainFields(resp.Msg)
 	c.out.line("%s: %s", resp.Msg.GetService(), resp.Msg.GetSummary())
+	c.out.health(resp.Msg.GetHealth())
 	for _, s := range resp.Msg.GetSections() {
 		c.out.line("\n%s", c.out.paint(bold, s.GetTitle()))
 		for _, l := range s.GetLines() {

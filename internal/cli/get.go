@@ -40,6 +40,12 @@ func (cmd *getCmd) Run(c *call) error {
 	}
 	plainFields(s)
 	c.out.service(s)
+	status, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
+	if err != nil {
+		return remote(err)
+	}
+	plainFields(status.Msg)
+	c.out.line("%-16s %s", "health", healthText(status.Msg.GetHealth()))
 	return nil
 }
 
@@ -69,9 +75,12 @@ func (c *call) getAll(cl *client) error {
 	}
 	var rows [][]string
 	for _, s := range resp.Msg.GetServices() {
-		rows = append(rows, []string{s.GetService(), s.GetState(), orDash(s.GetRevision()), fmt.Sprintf("%d/%d", s.GetLive(), s.GetInstances()), orDash(s.GetSource()), orDash(s.GetUrl())})
+		rows = append(rows, []string{
+			s.GetService(), healthState(s.GetHealth()), orDash(s.GetRevision()), healthCount(s.GetHealth()),
+			orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
+		})
 	}
-	c.out.rows("SERVICE STATE REVISION LIVE SOURCE URL", rows)
+	c.out.rows("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
 	return nil
 }
 

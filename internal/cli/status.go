@@ -39,6 +39,7 @@ func (p *printer) status(s *fairleadv1.GetStatusResponse) {
 	if len(s.GetHostNames()) > 1 {
 		p.line("also at        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
+	p.health(s.GetHealth())
 	p.line("generation     %d wanted, %d applied", s.GetGeneration(), s.GetObservedGeneration())
 	if s.GetDeleting() {
 		p.line("deleting       it is being torn down")

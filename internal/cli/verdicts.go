@@ -36,9 +36,11 @@ func (cmd *instancesCmd) Run(c *call) error {
 	}
 	var rows [][]string
 	for _, i := range resp.Msg.GetInstances() {
-		rows = append(rows, []string{i.GetId(), i.GetSlot(), i.GetVerdict(), share(i.GetWeight()), i.GetZone(), clock(i.GetSince()), confidence(i.GetConfidence()), i.GetRule()})
+		rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), share(i.GetWeight()), i.GetZone(), clock(i.GetSince()), confidence(i.GetConfidence()), i.GetRule()})
 	}
 	c.out.rows("INSTANCE SLOT STATE WEIGHT ZONE SINCE CONFIDENCE RULE", rows)
+	c.out.line("")
+	c.out.health(resp.Msg.GetHealth())
 	c.tellGuards(cmd.Name, resp.Msg.GetGuards())
 	return nil
 }
@@ -69,7 +71,7 @@ func (c *call) explainInstance(cl *client, service, instance string) error {
 	}
 	plainFields(resp.Msg)
 	m, i := resp.Msg, resp.Msg.GetInstance()
-	c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.paint(bold, i.GetVerdict()), share(i.GetWeight()), clock(i.GetSince()))
+	c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.paint(bold, verdictText(i)), share(i.GetWeight()), clock(i.GetSince()))
 	c.out.line("rule      %s: %s", i.GetRule(), m.GetWhy())
 	for _, e := range m.GetEvidence() {
 		c.out.line("evidence  %s", e)

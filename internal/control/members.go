@@ -210,7 +210,9 @@ func (t *term) alarms() {
 		t.alarm("drift "+g.Name, alarmDrift(g))
 	}
 	t.alarmOrphans()
-	t.alarmCutOff()
+	w := t.world()
+	t.alarmCutOff(w)
+	t.alertUnreachableHosts(w)
 	var odd []string
 	for k, problem := range t.mirror.oddRecords() {
 		odd = append(odd, fmt.Sprintf("record %s cannot be read: %s", k, problem))
@@ -224,9 +226,28 @@ func (t *term) alarms() {
 	t.alarm("records", strings.Join(odd, "; "))
 }
 
+// alertUnreachableHosts keeps an alert raised for each unreachable host until it returns or is
+// retired. It uses the stored membership, so a new leader raises the same alerts once hosts have
+// had time to reconnect.
+func (t *term) alertUnreachableHosts(w *service.World) {
+	unreachable := 0
+	for _, name := range t.mirror.hostNames() {
+		absent := time.Since(t.began)
+		if h, seen := w.Hosts[name]; seen {
+			absent = min(absent, h.Silent)
+		}
+		text := ""
+		if absent >= reportWait && w.HostUnreachable(name) {
+			unreachable++
+			text = fmt.Sprintf("host unreachable: %s. Restart it, or run `fairlead hosts retire %s`.", name, name)
+		}
+		t.alarm("host-unreachable "+name, text)
+	}
+	t.c.metrics.unreachableHosts.Set(float64(unreachable))
+}
+
 // alarmCutOff names the hosts that gateways hear and this control does not.
-func (t *term) alarmCutOff() {
-	w := t.world()
+func (t *term) alarmCutOff(w *service.World) {
 	var words []string
 	for name := range w.Polls {
 		if g := w.CutOff(name); g != "" && time.Since(t.began) >= reportWait {

@@ -18,8 +18,9 @@ type metrics struct {
 	sagas    *prometheus.CounterVec
 	repairs  *prometheus.CounterVec
 
-	failures       *prometheus.CounterVec
-	failedReleases prometheus.Gauge
+	failures         *prometheus.CounterVec
+	failedReleases   prometheus.Gauge
+	unreachableHosts prometheus.Gauge
 }
 
 func newMetrics(r *prometheus.Registry) *metrics {
@@ -43,12 +44,13 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		sagas:    counter("saga_attempts_total", "Attempts by the state that they ended in.", "kind", "state"),
 		repairs:  counter("repairs_total", "Differences between records and world that were repaired.", "what"),
 
-		failures:       counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
-		failedReleases: gauge("failed_releases", "Services with a failed release that is not retried automatically."),
+		failures:         counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
+		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
+		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 	}
 	if r != nil {
 		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needs, m.withheld, m.leads, m.sagas, m.repairs)
-		r.MustRegister(m.failures, m.failedReleases)
+		r.MustRegister(m.failures, m.failedReleases, m.unreachableHosts)
 	}
 	return m
 }
@@ -56,6 +58,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 func (m *metrics) leading(yes bool) {
 	m.leads.Set(0)
 	m.failedReleases.Set(0)
+	m.unreachableHosts.Set(0)
 	if yes {
 		m.leads.Set(1)
 	}

@@ -175,6 +175,10 @@ func (e *explainer) processesAndRecord(r service.Revision) string {
 		return fmt.Sprintf("%s has slot %s on host %s, which has no process of it: the record wins, and it is assigned again", r.Name, lost[0].ID, lost[0].Host)
 	}
 	text := fmt.Sprintf("%s is to have %s, %d live", r.Name, plural(len(r.Slots), "instance"), e.live(r))
+	hostLost := func(s service.Slot) bool { return e.w.HostUnreachable(s.Host) || e.w.IsRetired(s.Host) }
+	if serves && slices.ContainsFunc(r.Slots, hostLost) {
+		return text + ": waiting for its host to return, or for another host to take over"
+	}
 	if serves {
 		return text + ": its hosts start them again; requests wait for those that are live"
 	}

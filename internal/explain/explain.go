@@ -22,6 +22,8 @@ type Facts struct {
 	Snapshot *service.Snapshot
 	// World as seen beside the store. Required; its functions may be nil.
 	World *service.World
+	// Health is the same value that the other status commands show.
+	Health service.Health
 	// Leading says that hosts and gateways report to the one who explains.
 	Leading bool
 	// NeedsOperator names what the leader says only a person can settle.
@@ -137,6 +139,9 @@ func (e *explainer) summary() string {
 	d, c := e.s.Desired.Value, e.s.Catalog.Value
 	c.Service = e.s.Service
 	serving := c.Serving()
+	if state, _ := e.Health.State(); e.Health.Healthy < e.Health.Desired() {
+		serving += fmt.Sprintf(" (%s: %d/%d healthy)", state, e.Health.Healthy, e.Health.Desired())
+	}
 	r, busy := e.current()
 	failed, blocked := e.s.FailedRelease()
 	switch {

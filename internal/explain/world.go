@@ -127,7 +127,7 @@ func (e *explainer) processes() []string {
 		}
 	}
 	for _, i := range e.strays() {
-		out = append(out, fmt.Sprintf("%s on %s is %s, and no record asks for it", i.Slot, i.Host, i.State))
+		out = append(out, fmt.Sprintf("%s on %s is %s, and no record asks for it", i.Slot, i.Host, e.w.ProcessState(i)))
 	}
 	if len(out) == 0 {
 		return []string{"nothing runs"}
@@ -138,7 +138,7 @@ func (e *explainer) processes() []string {
 func (e *explainer) live(r service.Revision) int {
 	n := 0
 	for _, slot := range r.Slots {
-		if slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i service.Instance) bool { return i.State == service.InstanceLive }) {
+		if r.SlotHealth(slot, e.w, nil) == service.InstanceHealthy {
 			n++
 		}
 	}
@@ -157,7 +157,7 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, mark string) []s
 	}
 	var out []string
 	for _, i := range running {
-		line := fmt.Sprintf("%s on %s%s: %s", slot.ID, i.Host, mark, i.State)
+		line := fmt.Sprintf("%s on %s%s: %s", slot.ID, i.Host, mark, e.w.ProcessState(i))
 		if i.Pid != 0 {
 			line += fmt.Sprintf(", pid %d", i.Pid)
 		}
@@ -170,7 +170,7 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, mark string) []s
 			}
 		}
 		if !h.Heard() {
-			line += fmt.Sprintf("; host %s said so %s ago and is not heard", i.Host, h.Silent.Round(time.Second))
+			line += fmt.Sprintf("; host %s last reported it %s %s ago", i.Host, i.State, h.Silent.Round(time.Second))
 		}
 		out = append(out, line)
 	}

@@ -143,7 +143,7 @@ func shown() []mutant {
 	return []mutant{
 		{
 			"an instance of a host that nobody hears is not shown as live", seenGo,
-			"out.State = stateUnheard", "_ = stateUnheard", inAPI, "TestAnInstanceOfAHostThatIsNotHeardIsNotShownAsLive",
+			"string(w.ProcessState(i))", "string(i.State)", inAPI, "TestAnInstanceOfAHostThatIsNotHeardIsNotShownAsLive",
 		},
 		{
 			"a gateway that is not heard is not counted", seenGo,

@@ -94,9 +94,15 @@ func (a *API) ListInstances(ctx context.Context, req *connect.Request[fairleadv1
 		return nil, err
 	}
 	all, observing := a.standings(name)
-	out := &fairleadv1.ListInstancesResponse{Service: name, Observing: observing}
+	snapshot, w, err := a.snapshot(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.ListInstancesResponse{
+		Service: name, Observing: observing, Health: healthTo(a.snapshotHealth(snapshot, w)),
+	}
 	for _, s := range all {
-		out.Instances = append(out.Instances, standingTo(s))
+		out.Instances = append(out.Instances, standingTo(s, w))
 	}
 	out.Guards = a.guards(name)
 	return connect.NewResponse(out), nil
@@ -123,11 +129,12 @@ func (a *API) eligibility(name string) map[string]string {
 	return out
 }
 
-func standingTo(s discovery.Standing) *fairleadv1.InstanceStanding {
+func standingTo(s discovery.Standing, w *service.World) *fairleadv1.InstanceStanding {
 	return &fairleadv1.InstanceStanding{
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.Served) / view.FullWeight,
 		Since: timestamp(s.At), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceTo(s),
+		HostUnreachable: s.Host != "" && w.HostUnreachable(s.Host),
 	}
 }
 
@@ -158,9 +165,13 @@ func (a *API) ExplainInstance(ctx context.Context, req *connect.Request[fairlead
 		return nil, fault.New(fault.NotFound, "`fairlead instances "+name+"` lists them; `fairlead history "+name+" --instance "+id+"` tells of one that is gone",
 			"service %s has no instance %q", name, id)
 	}
+	w, err := a.currentWorld(ctx)
+	if err != nil {
+		return nil, err
+	}
 	s := all[i]
 	out := &fairleadv1.ExplainInstanceResponse{
-		Service: name, Instance: standingTo(s), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
+		Service: name, Instance: standingTo(s, w), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
 	}
 	out.View, out.ViewHolders = a.viewHolders(name)
 	out.Guards = a.guards(name)

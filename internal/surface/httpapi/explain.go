@@ -25,14 +25,16 @@ func (a *API) ExplainService(ctx context.Context, req *connect.Request[fairleadv
 	for i := range s.Sagas {
 		s.Sagas[i].Value = a.dueAt(s.Sagas[i].Value)
 	}
+	health := a.snapshotHealth(s, w)
 	needs := a.Leader.Alarms(name)
 	if named := s.Catalog.Value.NeedsOperator; named != "" && !slices.Contains(needs, named) {
 		needs = append(needs, named)
 	}
 	r := explain.Explain(explain.Facts{
-		Snapshot: s, World: w, Leading: a.Leader.Leading(), NeedsOperator: needs, Alarms: a.Leader.Alarms(""), Stops: a.stops(name), Refused: a.refusedNamed(ctx, name), Findings: a.findings(name), Now: a.Now(),
+		Snapshot: s, World: w, Leading: a.Leader.Leading(), NeedsOperator: needs, Alarms: a.Leader.Alarms(""), Stops: a.stops(name), Refused: a.refusedNamed(ctx, name), Now: a.Now(),
+		Health: health, Findings: append(healthAlerts(health), a.findings(name)...),
 	})
-	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: r.Summary}
+	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: r.Summary, Health: healthTo(health)}
 	for _, section := range r.Sections {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: section.Lines})
 	}

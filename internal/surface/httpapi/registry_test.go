@@ -227,9 +227,9 @@ func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *test
 		}
 		got := ""
 		for _, s := range r.Msg.GetServices() {
-			got += fmt.Sprintf("%s %s %d; ", s.GetService(), s.GetSource(), s.GetInstances())
+			got += fmt.Sprintf("%s %s; ", s.GetService(), s.GetSource())
 		}
-		if got != "batch lease 2; hello host 1; pay external 1; " {
+		if got != "batch lease; hello host; pay external; " {
 			t.Errorf("listed are %s", got)
 		}
 	})

@@ -15,9 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// stateUnheard is shown of an instance whose host is not heard.
-const stateUnheard = "unheard"
-
 // routes compares what was published with what gateways say that they serve.
 // What one of which nothing is heard acknowledged once counts for nothing.
 func (a *API) routes(ctx context.Context, name string, w *service.World) (*fairleadv1.RoutesStatus, error) {
@@ -87,7 +84,7 @@ func (a *API) instances(name string, revisions []service.Revision, w *service.Wo
 
 func instanceTo(i service.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
-		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(i.State),
+		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(w.ProcessState(i)),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
 		Eligibility: cmp.Or(verdict, "unknown"),
 		Address:     i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
@@ -99,8 +96,6 @@ func instanceTo(i service.Instance, verdict string, w *service.World) *fairleadv
 	why := fmt.Sprintf("%s %s ago, when host %s was last heard", i.State, h.Silent.Round(time.Second), i.Host)
 	if gateway := w.CutOff(i.Host); gateway != "" {
 		why += ", which polls gateway " + gateway
-	} else {
-		out.State = stateUnheard
 	}
 	if out.Detail != "" {
 		why += "; " + out.Detail

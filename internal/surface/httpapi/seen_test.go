@@ -50,19 +50,19 @@ func TestAnInstanceOfAHostThatIsNotHeardIsNotShownAsLive(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.serves()
 		w.hosts = []service.HostState{runs(true, time.Second, "hello-00001.0")}
-		if i, s := w.status().Instances[0], w.summary(); i.State != "live" || i.Detail != "" || s.Live != 1 {
+		if i, s := w.status().Instances[0], w.summary(); i.State != "live" || i.Detail != "" || s.Health.Healthy != 1 {
 			t.Errorf("while it is heard: %v, %v", i, s)
 		}
 		for _, away := range []service.HostState{runs(false, 40*time.Second, "hello-00001.0"), runs(true, 40*time.Second, "hello-00001.0")} {
 			w.hosts = []service.HostState{away}
 			w.gateways = nil
-			if i, s := w.status().Instances[0], w.summary(); i.State != "unheard" || i.Detail != "live 40s ago, when host h1 was last heard" || s.Live != 0 || s.State != "down" {
+			if i, s := w.status().Instances[0], w.summary(); i.State != "host-unreachable" || i.Detail != "live 40s ago, when host h1 was last heard" || s.Health.Healthy != 0 {
 				t.Errorf("connected %v: %v, %v", away.Connected, i, s)
 			}
 			g := w.served("gw-a", 1)
 			g.Polled = []string{"h1"}
 			w.gateways = []service.GatewayState{g}
-			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "which polls gateway gw-a") || s.Live != 1 {
+			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "which polls gateway gw-a") || s.Health.Healthy != 1 {
 				t.Errorf("connected %v, polling a gateway: %v, %v", away.Connected, i, s)
 			}
 		}

@@ -48,6 +48,7 @@ func (a *API) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.Li
 	out := &fairleadv1.ListServicesResponse{}
 	for _, d := range desired {
 		s := sum.of(d)
+		s.Health = healthTo(a.deployedHealth(sum.catalogs[d.Service], sum.revisions[d.Service], sum.world))
 		s.Url = a.url(service.LocalHost(d.Service))
 		out.Services = append(out.Services, s)
 	}
@@ -75,51 +76,38 @@ func (a *API) notDeployed(ctx context.Context) (out []*fairleadv1.ServiceSummary
 	if err != nil {
 		return nil, err
 	}
-	leases := map[string]int{} // :: service → leases
+	leases := map[string]bool{} // services with leases
 	for _, x := range rows {
 		if x.Source == registry.Lease && !x.Gone {
-			leases[x.Service]++
+			leases[x.Service] = true
 		}
 	}
 	for _, d := range declared {
 		delete(leases, d.Service)
-		out = append(out, a.undeployed(d.Service, registry.External, len(d.Endpoints)))
+		out = append(out, a.undeployed(d.Service, registry.External))
 	}
-	for name, n := range leases {
-		out = append(out, a.undeployed(name, registry.Lease, n))
+	for name := range leases {
+		out = append(out, a.undeployed(name, registry.Lease))
 	}
 	return out, nil
 }
 
-func (a *API) undeployed(name string, source registry.Source, instances int) *fairleadv1.ServiceSummary {
-	out := &fairleadv1.ServiceSummary{Service: name, Source: string(source), Instances: int32(instances), State: "unknown"}
-	all, observing := a.standings(name)
-	for _, s := range all {
-		if s.Served > 0 {
-			out.Live++
-		}
+func (a *API) undeployed(name string, source registry.Source) *fairleadv1.ServiceSummary {
+	return &fairleadv1.ServiceSummary{
+		Service: name, Source: string(source), Health: healthTo(a.registeredHealth(name)),
 	}
-	switch {
-	case !observing:
-	case out.Live == 0:
-		out.State = "down"
-	case out.Live < out.Instances:
-		out.State = "degraded"
-	default:
-		out.State = "ready"
-	}
-	return out
 }
 
 // summarizer holds what summaries are made of.
 type summarizer struct {
-	catalogs map[string]service.Catalog // :: service name → catalog
-	sagas    map[string]saga.Record     // :: service name → its newest saga
-	live     map[string]int             // :: revision name → its live instances
+	catalogs  map[string]service.Catalog    // :: service name → catalog
+	sagas     map[string]saga.Record        // :: service name → its newest saga
+	revisions map[string][]service.Revision // by service name
+	world     *service.World
 }
 
 func (a *API) summarizer(ctx context.Context) (*summarizer, error) {
-	s := &summarizer{catalogs: map[string]service.Catalog{}, sagas: map[string]saga.Record{}, live: map[string]int{}}
+	s := &summarizer{catalogs: map[string]service.Catalog{}, sagas: map[string]saga.Record{}}
 	catalogs, _, err := list[service.Catalog](ctx, a.Store, service.KindCatalog, nil)
 	if err != nil {
 		return nil, err
@@ -137,36 +125,16 @@ func (a *API) summarizer(ctx context.Context) (*summarizer, error) {
 			s.sagas[r.Owner] = r
 		}
 	}
-	return s, a.countLive(ctx, s.live)
-}
-
-// countLive counts the live instances of each revision's present life: one of
-// an earlier life of its name answers nobody, and of one on a host that nobody
-// hears it is not known.
-func (a *API) countLive(ctx context.Context, live map[string]int) error {
 	revisions, _, err := list[service.Revision](ctx, a.Store, service.KindRevision, nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	named := make(map[string]service.Revision, len(revisions)) // :: revision name → its record
+	s.revisions = map[string][]service.Revision{}
 	for _, r := range revisions {
-		named[r.Name] = r
+		s.revisions[r.Service] = append(s.revisions[r.Service], r)
 	}
-	members, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
-	if err != nil {
-		return err
-	}
-	w := a.world(nil, members, 0)
-	for _, list := range w.Of {
-		for _, i := range list {
-			r, known := named[i.Revision]
-			told := w.Hosts[i.Host].Heard() || w.CutOff(i.Host) != ""
-			if i.State == service.InstanceLive && told && (!known || r.Owns(i)) {
-				live[i.Revision]++
-			}
-		}
-	}
-	return nil
+	s.world, err = a.currentWorld(ctx)
+	return s, err
 }
 
 // newer says that a tells more of its service's present than b: of one
@@ -183,27 +151,14 @@ func newer(a, b saga.Record) bool {
 
 func (s *summarizer) of(d service.Desired) *fairleadv1.ServiceSummary {
 	c := s.catalogs[d.Service]
-	live := s.answering(c)
 	return &fairleadv1.ServiceSummary{
 		Service: d.Service, Source: string(registry.Host), Generation: d.Generation, ObservedGeneration: c.ObservedGeneration,
-		State: s.state(d, c, live), Revision: c.Latest, Instances: int32(d.Instances), Live: int32(live),
+		Rollout: s.rollout(d, c), Revision: c.Latest,
 	}
 }
 
-// answering counts the live instances of what has traffic: neither those of a
-// revision that is kept warm nor those of one that is being deployed.
-func (s *summarizer) answering(c service.Catalog) int {
-	n, counted := 0, map[string]bool{}
-	for _, part := range c.Traffic {
-		if part.Percent > 0 && !counted[part.Revision] {
-			counted[part.Revision] = true
-			n += s.live[part.Revision]
-		}
-	}
-	return n
-}
-
-func (s *summarizer) state(d service.Desired, c service.Catalog, live int) string {
+// rollout returns the state of the service's latest change.
+func (s *summarizer) rollout(d service.Desired, c service.Catalog) string {
 	r, known := s.sagas[d.Service]
 	current := known && r.Generation == d.Generation
 	switch {
@@ -215,12 +170,8 @@ func (s *summarizer) state(d service.Desired, c service.Catalog, live int) strin
 		return "failed"
 	case c.ObservedGeneration < d.Generation || current && r.Open():
 		return "deploying"
-	case live == 0 && d.Instances > 0:
-		return "down"
-	case live < d.Instances:
-		return "degraded"
 	}
-	return "ready"
+	return "complete"
 }
 
 // ListRevisions returns a service's revisions, ordered by name.

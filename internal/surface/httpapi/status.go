@@ -41,15 +41,10 @@ func (a *API) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.Get
 	for _, p := range catalog.Traffic {
 		out.Traffic = append(out.Traffic, &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag})
 	}
-	members, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
+	w, err := a.currentWorld(ctx)
 	if err != nil {
 		return nil, err
 	}
-	hosts, _, err := list[service.Host](ctx, a.Store, service.KindHost, nil)
-	if err != nil {
-		return nil, err
-	}
-	w := a.world(hosts, members, 0)
 	if out.Routes, err = a.routes(ctx, name, w); err != nil {
 		return nil, err
 	}
@@ -57,6 +52,8 @@ func (a *API) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.Get
 	if err != nil {
 		return nil, err
 	}
+	health := a.deployedHealth(catalog, revisions, w)
+	out.Health, out.Alarms = healthTo(health), append(healthAlerts(health), out.Alarms...)
 	out.Revisions = revisionsTo(revisions)
 	out.Notes = gathered(revisions, map[string]service.Catalog{name: catalog}, w)
 	out.Instances = a.instances(name, revisions, w)

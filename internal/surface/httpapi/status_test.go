@@ -108,7 +108,7 @@ func TestTheListSaysHowEachServiceDoes(t *testing.T) {
 			if err != nil || len(r.Msg.Services) != 1 {
 				t.Fatalf("got %v, %v", r, err)
 			}
-			return r.Msg.Services[0].State
+			return r.Msg.Services[0].Rollout
 		}
 		for _, c := range []struct {
 			want string
@@ -117,24 +117,18 @@ func TestTheListSaysHowEachServiceDoes(t *testing.T) {
 			{"deploying", func() {}},
 			{"failed", func() { w.put(service.KindSaga, "hello.s1", record(1, saga.Waiting)) }},
 			{"deploying", func() { w.put(service.KindSaga, "hello.s1", record(1, saga.Running)) }},
-			{"down", func() {
+			{"complete", func() {
 				w.put(service.KindSaga, "hello.s1", record(1, saga.Done))
 				w.put(service.KindCatalog, "hello", service.Catalog{
 					Service: "hello", ObservedGeneration: 1, Traffic: []service.CatalogPart{{Revision: "hello-00002", Percent: 100}},
 				})
-			}},
-			{"down", func() { // a revision that is kept warm answers nothing
-				w.hosts = []service.HostState{{Connected: true, Instances: []service.Instance{{Service: "hello", Revision: "hello-00001", State: service.InstanceLive}}}}
-			}},
-			{"ready", func() {
-				w.hosts[0].Instances = append(w.hosts[0].Instances, service.Instance{Service: "hello", Revision: "hello-00002", State: service.InstanceLive})
 			}},
 			{"deploying", func() {
 				if _, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 2})); err != nil {
 					t.Fatal(err)
 				}
 			}},
-			{"degraded", func() {
+			{"complete", func() {
 				w.put(service.KindCatalog, "hello", service.Catalog{
 					Service: "hello", ObservedGeneration: 2, Traffic: []service.CatalogPart{{Revision: "hello-00002", Percent: 100}},
 				})
@@ -154,24 +148,25 @@ func TestTheListSaysHowEachServiceDoes(t *testing.T) {
 func TestTheListCountsNoProcessOfAnEarlierLife(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Number: 1, Minted: "now"})
+		w.put(service.KindRevision, "hello-00001", service.Revision{
+			Name: "hello-00001", Service: "hello", Number: 1, Minted: "now", Slots: []service.Slot{{ID: "s"}},
+		})
 		w.put(service.KindCatalog, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 1, Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}},
 		})
 		process := func(minted string) service.Instance {
-			return service.Instance{Service: "hello", Revision: "hello-00001", Minted: minted, State: service.InstanceLive}
+			return service.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", Minted: minted, State: service.InstanceLive}
 		}
 		for _, c := range []struct {
-			runs  []service.Instance
-			live  int32
-			state string
+			runs []service.Instance
+			live int32
 		}{
-			{[]service.Instance{process("before")}, 0, "down"},
-			{[]service.Instance{process("before"), process("now")}, 1, "ready"},
+			{[]service.Instance{process("before")}, 0},
+			{[]service.Instance{process("before"), process("now")}, 1},
 		} {
 			w.hosts = []service.HostState{{Connected: true, Instances: c.runs}}
 			r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
-			if err != nil || len(r.Msg.Services) != 1 || r.Msg.Services[0].Live != c.live || r.Msg.Services[0].State != c.state {
+			if err != nil || len(r.Msg.Services) != 1 || r.Msg.Services[0].Health.Healthy != c.live {
 				t.Errorf("%+v: got %v, %v", c.runs, r, err)
 			}
 		}
