@@ -147,13 +147,14 @@ func TestCreditsMoveBetweenGatewaysAndNoneIsLostOrUsedTwiceWhenAGatewayOrAHostDi
 	for _, c := range all {
 		eventually(t, "no credit of "+c.service+" is missing", func() bool { return len(p.status(c.service).Missing) == 0 })
 	}
+	gw.again()
+	more("it came back after all")
+	gw.kill()
 	eventually(t, "control has noticed that it is gone, and retires it", func() bool {
 		return p.run("gateways", "retire", gw.name).code == 0
 	})
 
 	more("it was killed and retired")
-	gw.again()
-	more("it came back after all")
 	for _, h := range p.hosts {
 		h.kill() // while it is away, each gateway goes on with the credits that it has
 		h.again()

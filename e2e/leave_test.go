@@ -180,11 +180,8 @@ func TestHostsAreDrainedUndrainedAndRetired(t *testing.T) {
 	}
 	c.more(50)
 	c.end()
-	p.hosts[0].again() // it is a member anew, and takes instances
-	eventually(t, "it is a member again", func() bool { return strings.Contains(p.must("hosts").stdout, "h1 ") })
-	p.deploy("other", "--instances", "2")
-	if len(p.liveOn("other", "h1")) != 1 {
-		t.Errorf("it gets nothing: %+v", p.status("other").Instances)
+	if out := p.must("identity", "list").stdout; !strings.Contains(out, "revoked") {
+		t.Errorf("the retired host is not revoked:\n%s", out)
 	}
 }
 

@@ -40,7 +40,7 @@ func (cmd *tokenCreateCmd) Run(c *call) error {
 
 type gatewaysCmd struct {
 	List   gatewaysListCmd   `cmd:"" default:"withargs" help:"List the known gateways."`
-	Retire gatewaysRetireCmd `cmd:"" help:"End the membership of a gateway that will not come back."`
+	Retire gatewaysRetireCmd `cmd:"" help:"Remove a gateway and permanently revoke its name."`
 }
 
 type gatewaysListCmd struct{}
@@ -118,6 +118,6 @@ func (c *call) retired(role, name string) error {
 	if !c.out.table() {
 		return c.out.value(map[string]string{role: name, "state": "retired"})
 	}
-	c.out.line("%s %s is retired", role, name)
+	c.out.line("%s %s is retired and its identity is revoked; a replacement needs a new name", role, name)
 	return nil
 }

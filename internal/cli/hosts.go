@@ -12,7 +12,7 @@ type hostsCmd struct {
 	List    hostsListCmd    `cmd:"" default:"withargs" help:"List the known hosts."`
 	Drain   hostsDrainCmd   `cmd:"" help:"Have what a host runs served by others, and place nothing there until it is undrained."`
 	Undrain hostsUndrainCmd `cmd:"" help:"Let instances be placed on a host again; nothing is moved back."`
-	Retire  hostsRetireCmd  `cmd:"" help:"End the membership of a host that will not come back; what it ran is placed elsewhere."`
+	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and permanently revoke its name. Its instances move to other hosts."`
 }
 
 type hostsRetireCmd struct {

@@ -24,7 +24,7 @@ type identityCmd struct {
 	Caller identityCallerCmd `cmd:"" help:"Make an identity for someone who calls services from outside our hosts."`
 	Renew  identityRenewCmd  `cmd:"" help:"Renew the identity in a folder by itself, expired or not."`
 	Show   identityShowCmd   `cmd:"" help:"Show whose identity a folder holds, and until when."`
-	List   identityListCmd   `cmd:"" help:"List whose identities were given to callers, and whose were revoked."`
+	List   identityListCmd   `cmd:"" help:"List issued and revoked identities."`
 	Revoke identityRevokeCmd `cmd:"" help:"Refuse an identity from now on, everywhere and for good."`
 }
 

@@ -8,10 +8,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/identity"
 )
 
 type identityRevokeCmd struct {
-	Name   string `arg:"" help:"Caller, or agent/NAME, relay/NAME or prober/NAME."`
+	Name   string `arg:"" help:"ROLE/NAME, where ROLE is host, gateway, service, operator, prober, relay, agent or caller (the default)."`
 	Reason string `name:"reason" placeholder:"TEXT" help:"Why, for the record."`
 }
 
@@ -33,8 +34,15 @@ func (cmd *identityRevokeCmd) Run(c *call) error {
 	if !c.out.table() {
 		return c.out.value(map[string]any{"identity": resp.Msg.GetIdentity(), "revoked": true})
 	}
-	c.out.line("%s is revoked: control answers it nothing from now on, and neither do relays within seconds of hearing control", resp.Msg.GetIdentity())
-	c.out.line("the name is never given again; who holds a view already can dial what is in it")
+	c.out.line("%s is revoked. The name cannot be used again.", resp.Msg.GetIdentity())
+	switch identity.Role(m.GetRole()) {
+	case identity.Host, identity.Gateway:
+		c.out.line("To end its membership, run `fairlead %ss retire %s`.", m.GetRole(), m.GetName())
+	case identity.Operator:
+		c.out.line("The local socket still works, and control keeps a valid credential in its data directory.")
+	default:
+		c.out.line("It can still connect to instances whose addresses it has cached.")
+	}
 	return nil
 }
 
@@ -55,7 +63,7 @@ func (cmd *identityListCmd) Run(c *call) error {
 	}
 	plainFields(resp.Msg)
 	if len(resp.Msg.GetIdentities()) == 0 {
-		c.out.line("no identity was given to a caller, and none was revoked")
+		c.out.line("No identities have been issued or revoked.")
 		return nil
 	}
 	var rows [][]string

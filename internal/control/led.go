@@ -78,12 +78,14 @@ type batch struct {
 	essential bool
 }
 
-// add takes store.Write, store.Check and essential.
+// add takes store.Write, []store.Write, store.Check and essential.
 func (b *batch) add(staged ...any) {
 	for _, x := range staged {
 		switch x := x.(type) {
 		case store.Write:
 			b.writes = append(b.writes, x)
+		case []store.Write:
+			b.writes = append(b.writes, x...)
 		case store.Check:
 			b.checks = append(b.checks, x)
 		case essential:

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/saga"
 	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -287,8 +288,8 @@ func (c *Control) GatewayGoodbye(ctx context.Context, name string) error {
 // RetireGateway ends the membership of a gateway on a person's word that it
 // routes no more. It fails as fault.NotFound for one that is not known, and as
 // fault.Conflict for one that is heard: it would route on, by a table that
-// nobody heeds.
-func (c *Control) RetireGateway(ctx context.Context, name string) error {
+// nobody heeds. The given writes are committed atomically with the retirement.
+func (c *Control) RetireGateway(ctx context.Context, name string, with ...store.Write) error {
 	t := c.current()
 	if t == nil {
 		return c.notLeading()
@@ -299,7 +300,7 @@ func (c *Control) RetireGateway(ctx context.Context, name string) error {
 	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s service.GatewayState) bool { return s.Name == name && heard(s) }) {
 		return fault.New(fault.Conflict, "end its process first (fairlead gateway)", "gateway %s is connected and routes requests", name)
 	}
-	return t.dismiss(ctx, name, "was retired")
+	return t.dismiss(ctx, name, "was retired", with...)
 }
 
 func heard(s service.GatewayState) bool { return s.Connected && s.Silent < service.BehindAfter }
@@ -334,13 +335,13 @@ func (c *Control) dismiss(ctx context.Context, name, why string) error {
 	return t.dismiss(ctx, name, why)
 }
 
-func (t *term) dismiss(ctx context.Context, name, why string) error {
+func (t *term) dismiss(ctx context.Context, name, why string, with ...store.Write) error {
 	for {
 		old := t.mirror.member(name)
 		if old.Version == 0 {
 			return nil
 		}
-		_, err := t.led.apply(ctx, drop(key(service.KindGateway, name), old.Version))
+		_, err := t.led.apply(ctx, drop(key(service.KindGateway, name), old.Version), with)
 		if err == nil {
 			t.c.log.Info("a gateway left", "gateway", name, "why", why)
 			t.alarm("absent "+name, "")

@@ -10,14 +10,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/saga"
 	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // RetireHost ends the membership of a host on a person's word that it will not
 // come back: what it ran is placed elsewhere, and nothing waits for it any more.
 // It fails as fault.NotFound for one that is not known, as fault.Conflict for
 // one that is connected, and as fault.Unavailable while what it ran may serve
-// still.
-func (c *Control) RetireHost(ctx context.Context, name string) error {
+// still. The given writes are committed atomically with the retirement.
+func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Write) error {
 	t, err := c.leads(ctx)
 	if err != nil {
 		return err
@@ -32,7 +33,7 @@ func (c *Control) RetireHost(ctx context.Context, name string) error {
 		}
 		next := old.Value
 		next.Retired, next.Draining = true, false
-		_, err := t.led.apply(ctx, put(key(service.KindHost, name), old.Version, next))
+		_, err := t.led.apply(ctx, put(key(service.KindHost, name), old.Version, next), with)
 		if err == nil {
 			t.c.log.Info("a host was retired", "host", name)
 			return nil

@@ -114,6 +114,11 @@ func (c *controlRole) openIdentity(api string) error {
 	if c.keys, err = openKeys(c.p, filepath.Join(c.p.Data, dirControl), identity.Control, true); err != nil {
 		return err
 	}
+	// The list is outside the store's directory, so restoring that directory does not roll it back.
+	c.refusals, err = c.p.openRevocations(identity.Control, c.p.Data)
+	if err != nil {
+		return err
+	}
 	return c.issue(api)
 }
 
@@ -134,7 +139,9 @@ func (c *controlRole) issue(api string) error {
 			return err
 		}
 	}
-	return identity.WriteOperatorCredential(c.authority, c.p.Data, operatorName())
+	// A revoked operator credential is replaced, so operators cannot be locked out.
+	name := c.refusals.UnrevokedName(identity.Operator, operatorName())
+	return identity.WriteOperatorCredential(c.authority, c.p.Data, name)
 }
 
 // operatorName is who runs this process.

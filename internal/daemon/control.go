@@ -58,7 +58,7 @@ type controlRole struct {
 
 // openControl opens everything in the data folder. Nothing is served yet.
 func openControl(ctx context.Context, p *process, plane cli.Plane, api string) (*controlRole, error) {
-	c := &controlRole{p: p, plane: plane, refusals: &identity.Refusals{}}
+	c := &controlRole{p: p, plane: plane}
 	if err := c.open(ctx, api); err != nil {
 		return nil, errors.Join(err, c.closeAll())
 	}

@@ -39,6 +39,9 @@ type gatewayRole struct {
 	trusting  *running
 	reporting *running
 	reports   gateway.Reports
+
+	revocations revocationWatcher
+	watching    *running
 }
 
 // gatewayConfig of one gateway.
@@ -64,11 +67,15 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	if g.keys, err = openKeys(p, folder, identity.Gateway, cfg.anew); err != nil {
 		return nil, err
 	}
+	revoked, err := p.openRevocations(identity.Gateway, folder)
+	if err != nil {
+		return nil, err
+	}
 	// 2. The proxy, which locks the folder and opens the listeners.
-	session, guard := newID(), identity.Guard{Socket: identity.SocketGatewayPoll}
+	session, guard := newID(), identity.Guard{Socket: identity.SocketGatewayPoll, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.name, Session: session, Public: cfg.public, Poll: cfg.poll, Dir: folder, Tables: g.tables, Views: g.views,
-		ServerCreds: g.keys.RoleCredentials(identity.ServerOptions{}),
+		ServerCreds: g.keys.RoleCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(guard.Unary),
 			grpc.ChainStreamInterceptor(guard.Stream),
@@ -100,6 +107,9 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		role: identity.Gateway, name: cfg.name, keys: g.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint,
 		connected: func() bool { return g.holder.Status().Connected },
 	})
+	g.revocations = revocationWatcher{
+		list: revoked, keys: g.keys, controls: cfg.controls, log: p.log, evictHost: g.gateway.EvictHost,
+	}
 	g.tellAges()
 	p.ops.Check("routes of gateway "+cfg.name, g.ready)
 	return g, nil
@@ -162,6 +172,7 @@ func dialOptions(keys *identity.Keystore, expect ...identity.Role) []grpc.DialOp
 
 // serve begins to route, by what is held, and to follow control.
 func (g *gatewayRole) serve(ctx context.Context) {
+	g.watching = start(ctx, g.revocations.run)
 	g.serving = start(ctx, g.gateway.Run)
 	g.following = start(ctx, g.holder.Run)
 	g.seeing = start(ctx, g.views.Run)
@@ -182,7 +193,7 @@ func (g *gatewayRole) stop(goodbye bool) error {
 			g.p.log.Warn("goodbye was not taken: retire this gateway if it does not come back", "error", gerr)
 		}
 	}
-	return errors.Join(err, g.reporting.stop(), g.following.stop(), g.seeing.stop(), g.trusting.stop())
+	return errors.Join(err, g.reporting.stop(), g.following.stop(), g.seeing.stop(), g.trusting.stop(), g.watching.stop())
 }
 
 // lateViews are opened after the gateway, which locks the folder that they are

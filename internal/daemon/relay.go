@@ -20,19 +20,20 @@ import (
 
 // relayRole is one relay, the port at which it is subscribed to, and its trust.
 type relayRole struct {
-	p         *process
-	lock      *os.File
-	keys      *identity.Keystore
-	refusals  *identity.Refusals
-	refused   string // file of theirs
-	relay     *relay.Relay
-	trust     *trust
-	listener  net.Listener
-	grpc      *grpc.Server
-	drain     time.Duration
-	following *running
-	serving   *running
-	trusting  *running
+	p           *process
+	lock        *os.File
+	keys        *identity.Keystore
+	refusals    *identity.Refusals
+	revocations revocationWatcher
+	watching    *running
+	relay       *relay.Relay
+	trust       *trust
+	listener    net.Listener
+	grpc        *grpc.Server
+	drain       time.Duration
+	following   *running
+	serving     *running
+	trusting    *running
 }
 
 // relayConfig of one relay.
@@ -46,7 +47,7 @@ type relayConfig struct {
 
 func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
 	folder := filepath.Join(p.Data, dirRelay, cfg.name)
-	r := &relayRole{p: p, drain: cfg.drain, refusals: &identity.Refusals{}, refused: filepath.Join(folder, "refused.json")}
+	r := &relayRole{p: p, drain: cfg.drain}
 	// 1. The identity that was given to it, if it has one, and the folder's lock.
 	var err error
 	if r.keys, err = identity.OpenKeystore(folder, identity.ForRole(identity.Relay)); err != nil {
@@ -58,11 +59,10 @@ func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
 	if err := take(r.lock, folder); err != nil {
 		return nil, errors.Join(err, r.lock.Close())
 	}
-	refused, err := identity.LoadRefusals(r.refused)
-	if err != nil { // to let in who was revoked is worse than not to start
-		return nil, errors.Join(fault.Wrap(fault.NeedsOperator, "remove it, and let the relay reach control, which tells the list anew", err), r.lock.Close())
+	if r.refusals, err = p.openRevocations(identity.Relay, folder); err != nil {
+		return nil, errors.Join(err, r.lock.Close())
 	}
-	r.refusals.Set(refused)
+	r.revocations = revocationWatcher{list: r.refusals, keys: r.keys, controls: cfg.controls, log: p.log}
 	// 2. The listener, before what tells control where it is.
 	if r.listener, err = net.Listen("tcp", cfg.listen); err != nil {
 		return nil, errors.Join(cannotListen("--listen", cfg.listen, err), r.lock.Close())
@@ -70,7 +70,7 @@ func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
 	// 3. What it serves: from disk, until control is heard.
 	r.relay, err = relay.Open(relay.Config{
 		Name: cfg.name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertised(cfg.advertise, r.listener.Addr().String()),
-		Folder: folder, Controls: cfg.controls, Dial: toControl(r.keys, cfg.controls), Peer: peerRole, Reporter: reporting, Revoked: r.revoked, Log: p.log.With("part", "relay"),
+		Folder: folder, Controls: cfg.controls, Dial: toControl(r.keys, cfg.controls), Peer: peerRole, Reporter: reporting, Log: p.log.With("part", "relay"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
@@ -83,14 +83,6 @@ func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
 	return r, nil
 }
 
-// revoked has the list in force, and on disk for a start without control.
-func (r *relayRole) revoked(refused []string) {
-	r.refusals.Set(refused)
-	if err := identity.KeepRefusals(r.refused, refused); err != nil {
-		r.p.log.Warn("the refusal list is not on disk", "error", err)
-	}
-}
-
 // ready: there is something to serve.
 func (r *relayRole) ready() error {
 	if !r.relay.Serves() {
@@ -100,12 +92,13 @@ func (r *relayRole) ready() error {
 }
 
 func (r *relayRole) serve(ctx context.Context) {
-	guard := identity.Guard{Socket: identity.SocketRelay, Refused: r.refusals.Refused}
+	guard := identity.Guard{Socket: identity.SocketRelay, Revoked: r.refusals}
 	r.grpc = grpc.NewServer(append(stream.ServerOptions(),
 		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.refusals})),
 		grpc.ChainUnaryInterceptor(guard.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream))...)
 	r.relay.Register(r.grpc)
+	r.watching = start(ctx, r.revocations.run)
 	r.following = start(ctx, r.relay.Run)
 	r.serving = start(ctx, func(context.Context) error {
 		return plain("subscribers", r.grpc.Serve(r.p.ops.Watch(r.listener, "relay")))
@@ -123,7 +116,7 @@ func (r *relayRole) stop() error {
 	defer cancel()
 	r.relay.Drain(ctx)
 	r.grpc.Stop()
-	return errors.Join(r.serving.stop(), r.following.stop(), r.trusting.stop(), r.lock.Close())
+	return errors.Join(r.serving.stop(), r.following.stop(), r.trusting.stop(), r.watching.stop(), r.lock.Close())
 }
 
 // Relay runs a relay as a process of its own.

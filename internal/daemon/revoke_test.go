@@ -205,9 +205,6 @@ func TestANameIsGivenOnceUnlessItIsAskedForAgain(t *testing.T) {
 	if code, errs := give("--again"); code != 0 {
 		t.Errorf("asked for again: exit %d: %s", code, errs)
 	}
-	if code, _, errs := fairlead(t, data, "identity", "revoke", "host/h1"); code == 0 || !strings.Contains(errs, "fairlead hosts retire h1") {
-		t.Errorf("a host's: exit %d: %s", code, errs)
-	}
 	for range 2 { // once more changes nothing
 		if code, _, errs := fairlead(t, data, "identity", "revoke", "batch"); code != 0 {
 			t.Errorf("exit %d: %s", code, errs)

@@ -36,12 +36,14 @@ func (c *controlRole) serve(ctx context.Context, api string) error {
 	}
 	// 2. The leader and its ports, which tell others where this control listens.
 	c.assemble()
-	if err := c.api.LoadRefusals(ctx); err != nil { // before anybody is answered
+	// Load revocations before serving. Failed writes are retried by followRefusals.
+	err = c.api.SyncRevocations(ctx)
+	if err != nil && !errors.Is(err, httpapi.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot read who is refused: %w", err), ln.Close(), c.socket.Close())
 	}
 	// 3. One TLS port: streams for roles, the API for operators.
 	roles, others := identity.Splitter{Log: c.p.log}.Split(c.p.ops.Watch(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
-	guard := identity.Guard{Socket: identity.SocketControl, Refused: c.refusals.Refused}
+	guard := identity.Guard{Socket: identity.SocketControl, Revoked: c.refusals}
 	c.grpc = grpc.NewServer(append(stream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.refusals)),
 		grpc.ChainUnaryInterceptor(guard.Unary),
@@ -72,11 +74,11 @@ const refusalsEvery = time.Second
 func (c *controlRole) followRefusals(ctx context.Context) error {
 	var away outage.Outage
 	for sleep(ctx, refusalsEvery) {
-		switch err := c.api.LoadRefusals(ctx); {
+		switch err := c.api.SyncRevocations(ctx); {
 		case err == nil:
 			away.Back(time.Now())
 		case ctx.Err() == nil && away.Failed(time.Now()):
-			c.p.log.Warn("cannot read who is refused: those known are refused still", "error", err)
+			c.p.log.Warn("cannot synchronize revocations; known ones are still enforced", "error", err)
 		}
 	}
 	return nil
@@ -88,13 +90,16 @@ func (c *controlRole) doChores(ctx context.Context, api string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
 	for {
+		_, revoked := c.refusals.List()
+		if err := c.issue(api); err != nil {
+			c.p.log.Error("cannot renew the identity of control", "error", err)
+		}
 		select { // the end, or time for a round
 		case <-ctx.Done():
 			return nil
+		case <-revoked:
+			continue // the operator credential may need replacing
 		case <-tick.C:
-		}
-		if err := c.issue(api); err != nil {
-			c.p.log.Error("cannot renew the identity of control", "error", err)
 		}
 		if !c.leader.Leading() {
 			continue

@@ -116,7 +116,8 @@ func (t *trust) join(ctx context.Context, wait bool) error {
 		if err == nil {
 			return nil
 		}
-		refused := errors.Is(err, fault.Unauthenticated) || errors.Is(err, fault.Invalid) || errors.Is(err, fault.Forbidden)
+		refused := errors.Is(err, fault.Unauthenticated) || errors.Is(err, fault.Invalid) || errors.Is(err, fault.Forbidden) ||
+			errors.Is(err, fault.Exists)
 		if refused && !wait {
 			return err
 		}

@@ -132,10 +132,13 @@ func (in *installation) open() error {
 	mint := func(role identity.Role, name string) func(context.Context) (string, error) {
 		return func(ctx context.Context) (string, error) { return in.control.api.Mint(ctx, role, name) }
 	}
+	// The user cannot choose these names, so a revoked one is replaced automatically.
+	unrevoked := in.control.refusals.UnrevokedName
+	gatewayName := unrevoked(identity.Gateway, upGateway)
 	var err error
 	in.gateway, err = openGateway(in.p, gatewayConfig{
-		name: upGateway, controls: controls, public: in.o.Gateway, poll: in.o.Poll, drain: in.o.Drain, bodyTimeout: in.o.BodyTimeout,
-		token: mint(identity.Gateway, upGateway), hint: "it joins again by itself", anew: true,
+		name: gatewayName, controls: controls, public: in.o.Gateway, poll: in.o.Poll, drain: in.o.Drain, bodyTimeout: in.o.BodyTimeout,
+		token: mint(identity.Gateway, gatewayName), hint: "it joins again by itself", anew: true,
 		// Instances end when nothing is in flight any more and while the gateway
 		// still hears its hosts, because hosts wait for it to let them go.
 		stopping: func() { in.stopHosts() },
@@ -144,7 +147,7 @@ func (in *installation) open() error {
 		return err
 	}
 	for _, zone := range in.o.Zones {
-		name := hostName(zone)
+		name := unrevoked(identity.Host, hostName(zone))
 		h, err := openHost(in.p, hostConfig{
 			name: name, zone: zone, controls: controls, keep: in.o.KeepInstances,
 			token: mint(identity.Host, name), hint: "it joins again by itself", anew: true,
@@ -153,7 +156,7 @@ func (in *installation) open() error {
 			return err
 		}
 		in.hosts = append(in.hosts, h)
-		name = proberName(zone)
+		name = unrevoked(identity.Prober, proberName(zone))
 		r, err := openProber(in.p, proberConfig{name: name, zone: zone, controls: controls, token: mint(identity.Prober, name), hint: "it joins again by itself", anew: true})
 		if err != nil {
 			return err

@@ -61,7 +61,7 @@ func Rules() []Rule {
 		{Nobody, SocketControl, []string{procJoin}},
 		{Expired, SocketControl, []string{procRenew}},
 		{Who(Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
-		{Who(Gateway), SocketControl, []string{"fairlead.v1.ViewService/*", procSubscribe, procReport, procRenew}},
+		{Who(Gateway), SocketControl, []string{"fairlead.v1.ViewService/*", procSubscribe, procReport, procRefusals, procRenew}},
 		{Who(Relay), SocketControl, []string{procSubscribe, procReport, procMerged, procRefusals, procRenew}},
 		{Who(Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
 		{Who(Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},

@@ -51,7 +51,7 @@ var allowed = map[Socket]map[Who]string{
 		Who(Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
 		Who(Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
 		Who(Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Who(Gateway):  "ViewService SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
+		Who(Gateway):  "ViewService IdentityService/FollowRefusals SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Who(Host):     "HostControlService IdentityService/IssueService IdentityService/Renew",
 		Who(Operator): "ServiceAPIService AdminAPIService DiscoveryAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},

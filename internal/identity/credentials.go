@@ -61,7 +61,8 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
 		SPIFFEID:       &url.URL{Scheme: "spiffe", Host: p.ID.TrustDomain, Path: "/" + string(p.ID.Role) + "/" + p.ID.Name},
 	}
-	return closeAt(conn, p.NotAfter.Sub(now()), c.revoked.hold(p.ID, conn)), info, nil
+	stop := c.revoked.onRevoke(p, func() { _ = conn.Close() })
+	return closeAt(conn, p.NotAfter.Sub(now()), stop), info, nil
 }
 
 // rolePeer is the peer where it is a role that may speak gRPC to another, and

@@ -3,7 +3,6 @@ package identity
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"time"
 
@@ -21,9 +20,8 @@ type Guard struct {
 	Socket Socket
 	// Now is time.Now when nil. A connection can outlive its certificate.
 	Now func() time.Time
-	// Refused is the refusal list, asked for every call, so that it reaches
-	// open connections too. Nil refuses nobody.
-	Refused func(id ID, serial string) bool
+	// Revoked is checked on every call. It may be nil.
+	Revoked *Refusals
 }
 
 // LocalMiddleware is the guard of a handler on a UNIX socket: its peer is
@@ -47,25 +45,32 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 			Refuse(w, r, fault.New(fault.Unauthenticated, "", "this API is served by TLS only"))
 			return
 		}
+		guard := g
 		p, err := PeerAt(*r.TLS, g.now())
 		if principal := r.Header.Get(PrincipalHeader); principal != "" && p.Who() == Who(Control) {
-			p = Peer{}
+			// The standby enforces revocation, because only it knows whether the client used
+			// the local socket, which is exempt.
+			p, guard.Revoked = Peer{}, nil
 			p.ID, err = ParseID(principal)
 		}
 		if err != nil {
 			Refuse(w, r, fault.Wrap(fault.Unauthenticated, "", err))
 			return
 		}
-		g.serve(w, r, p, next)
+		guard.serve(w, r, p, next)
 	})
 }
 
 func (g Guard) serve(w http.ResponseWriter, r *http.Request, p Peer, next http.Handler) {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	stop := g.Revoked.onRevoke(p, cancel)
+	defer stop()
 	if err := g.check(r.URL.Path, p); err != nil {
 		Refuse(w, r, err)
 		return
 	}
-	next.ServeHTTP(w, r.WithContext(ContextWithPeer(r.Context(), p)))
+	next.ServeHTTP(w, r.WithContext(ContextWithPeer(ctx, p)))
 }
 
 // Refuse answers a request with an error in the request's own protocol:
@@ -135,8 +140,11 @@ func (g Guard) grpcPeer(ctx context.Context) (Peer, error) {
 // check gives the refusal its code: who is not known is told so, and who asks
 // for what nobody may call learns what there is.
 func (g Guard) check(procedure string, p Peer) error {
-	if g.Refused != nil && !p.Anonymous() && g.Refused(p.ID, p.Serial) {
-		return fault.Wrap(fault.Forbidden, "an operator revoked it (fairlead identity list), for good: give whoever uses it another, by another name", fmt.Errorf("%w: %s, serial %s", ErrRefused, p.ID, p.Serial))
+	for _, id := range p.revocableIDs() {
+		if g.Revoked.Refused(id) {
+			const hint = "revocation is permanent: use a new name; see `fairlead identity list`"
+			return fault.New(fault.Forbidden, hint, "%w: %s was revoked", ErrRefused, id)
+		}
 	}
 	err := May(g.Socket, procedure, p)
 	var forbidden *ForbiddenError

@@ -89,7 +89,6 @@ type plane struct {
 	authority *Authority
 	control   *Keystore
 	addr      string
-	refused   func(ID, string) bool
 	serverNow *clock
 	logs      *logs
 }
@@ -140,10 +139,10 @@ func startPlane(t *testing.T, change func(*plane)) *plane {
 	}
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	p.addr = ln.Addr().String()
-	cfg := p.control.ServerTLS(ServerOptions{Refused: p.refused})
+	cfg := p.control.ServerTLS(ServerOptions{})
 	split := Splitter{Log: slog.New(slog.NewTextHandler(p.logs, nil))}
 	roles, others := split.Split(ln, cfg)
-	guard := Guard{Socket: SocketControl, Now: p.serverNow.now, Refused: p.refused}
+	guard := Guard{Socket: SocketControl, Now: p.serverNow.now}
 	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)), grpc.UnaryInterceptor(guard.Unary),
 		grpc.StreamInterceptor(guard.Stream), grpc.UnknownServiceHandler(echoStream))
 	rpc.RegisterService(echoService(), nil)

@@ -3,29 +3,49 @@ package identity
 import (
 	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
 )
 
-// Refusals is the refusal list of one process: identities that were revoked, as
-// ROLE/NAME. Whoever is on it is answered nothing ([Guard.Refused]), and his
-// connections to the servers that know the list are closed. The zero Refusals
-// refuse nobody, and so do nil ones.
+// Refusals is one process's set of revoked identities, as ROLE/NAME. The set only grows, so
+// copies from any source can be merged in any order, and a restored store cannot readmit an
+// identity. The zero value is an empty set that is not persisted. It is safe for concurrent use.
 type Refusals struct {
-	mu      sync.Mutex
-	refused map[string]bool
-	open    map[string]map[io.Closer]bool // :: ROLE/NAME → its connections
-	changed chan struct{}                 // closed at the next change; nil: nobody waits
+	path   string     // empty if the set is not persisted
+	saveMu sync.Mutex // serializes writes of the file
+	saved  int        // number of entries in the file
+
+	mu       sync.Mutex
+	refused  map[string]bool
+	watchers map[string]map[*func()]bool // callbacks by ROLE/NAME
+	changed  chan struct{}               // closed at the next change; nil if there is no waiter
+}
+
+// OpenRefusals loads the set from path, if the file exists, and persists additions there.
+func OpenRefusals(path string) (*Refusals, error) {
+	content, err := readPrivate(path)
+	if err != nil {
+		return nil, err
+	}
+	var subjects []string
+	if content != nil {
+		if err := json.Unmarshal(content, &subjects); err != nil {
+			return nil, fmt.Errorf("cannot read the revocation list %s: %w", path, err)
+		}
+	}
+	r := &Refusals{path: path}
+	r.insert(subjects)
+	r.saved = len(r.refused)
+	return r, nil
 }
 
 // subject is how a refusal list names an identity.
 func (id ID) subject() string { return string(id.Role) + "/" + id.Name }
 
-// Refused is for [Guard] and [ServerOptions].
-func (r *Refusals) Refused(id ID, _ string) bool {
+// Refused reports whether the identity is revoked. A nil set contains no identities.
+func (r *Refusals) Refused(id ID) bool {
 	if r == nil {
 		return false
 	}
@@ -34,24 +54,57 @@ func (r *Refusals) Refused(id ID, _ string) bool {
 	return r.refused[id.subject()]
 }
 
-// Set replaces the list, and closes the connections of who is new on it.
-func (r *Refusals) Set(refused []string) {
+// Add revokes identities and ends their open connections and requests. An error means that they
+// are enforced but not persisted; the next call retries the write.
+func (r *Refusals) Add(subjects []string) error {
+	for _, disconnect := range r.insert(subjects) {
+		(*disconnect)()
+	}
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	all, _ := r.List()
+	if r.path == "" || len(all) == r.saved {
+		return nil
+	}
+	content, err := json.Marshal(all)
+	if err != nil {
+		return fmt.Errorf("cannot encode the revocation list: %w", err)
+	}
+	if err := writePrivate(r.path, content); err != nil {
+		return err
+	}
+	r.saved = len(all)
+	return nil
+}
+
+// insert adds subjects to the set and returns the callbacks of those that are new.
+func (r *Refusals) insert(subjects []string) (callbacks []*func()) {
 	r.mu.Lock()
-	before := r.refused
-	r.refused = make(map[string]bool, len(refused))
-	var ended []io.Closer
-	for _, subject := range refused {
+	defer r.mu.Unlock()
+	if r.refused == nil {
+		r.refused = map[string]bool{}
+	}
+	for _, subject := range subjects {
+		if r.refused[subject] {
+			continue
+		}
 		r.refused[subject] = true
-		ended = slices.AppendSeq(ended, maps.Keys(r.open[subject]))
+		callbacks = slices.AppendSeq(callbacks, maps.Keys(r.watchers[subject]))
+		if r.changed != nil {
+			close(r.changed)
+			r.changed = nil
+		}
 	}
-	if changed := r.changed; changed != nil && !maps.Equal(before, r.refused) {
-		r.changed = nil
-		close(changed)
+	return callbacks
+}
+
+// UnrevokedName returns the first of name, name-2, name-3, ... that is not revoked for the role.
+func (r *Refusals) UnrevokedName(role Role, name string) string {
+	id := ID{Role: role, Name: name}
+	for n := 2; r.Refused(id); n++ {
+		id.Name = fmt.Sprintf("%s-%d", name, n)
 	}
-	r.mu.Unlock()
-	for _, c := range ended {
-		_ = c.Close() // who is at its other end learns why when he comes back
-	}
+	return id.Name
 }
 
 // List is who is refused, in order; changed is closed once it is another list.
@@ -64,63 +117,56 @@ func (r *Refusals) List() (refused []string, changed <-chan struct{}) {
 	return slices.Sorted(maps.Keys(r.refused)), r.changed
 }
 
-// hold has a connection closed once its peer is refused, until drop is called.
-func (r *Refusals) hold(id ID, c io.Closer) (drop func()) {
+// onRevoke calls disconnect if the peer is revoked before stop is called. Check for an earlier
+// revocation after registering, so that none is missed.
+func (r *Refusals) onRevoke(p Peer, disconnect func()) (stop func()) {
 	if r == nil {
 		return func() {}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	subject := id.subject()
-	if r.open[subject] == nil {
-		if r.open == nil {
-			r.open = map[string]map[io.Closer]bool{}
-		}
-		r.open[subject] = map[io.Closer]bool{}
+	if r.watchers == nil {
+		r.watchers = map[string]map[*func()]bool{}
 	}
-	r.open[subject][c] = true
+	ids := p.revocableIDs()
+	for _, id := range ids {
+		if r.watchers[id.subject()] == nil {
+			r.watchers[id.subject()] = map[*func()]bool{}
+		}
+		r.watchers[id.subject()][&disconnect] = true
+	}
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if delete(r.open[subject], c); len(r.open[subject]) == 0 {
-			delete(r.open, subject)
+		for _, id := range ids {
+			if delete(r.watchers[id.subject()], &disconnect); len(r.watchers[id.subject()]) == 0 {
+				delete(r.watchers, id.subject())
+			}
 		}
 	}
 }
 
-// LoadRefusals reads what KeepRefusals wrote; none where there is no file.
-func LoadRefusals(path string) (refused []string, err error) {
-	b, err := readPrivate(path)
-	if err != nil || b == nil {
-		return nil, err
+// revocableIDs returns the identities whose revocation denies the peer. A host has the keys of
+// its services, so their certificates are revoked with it.
+func (p Peer) revocableIDs() []ID {
+	switch {
+	case p.Anonymous():
+		return nil
+	case p.HeldBy != "":
+		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Host, Name: p.HeldBy}}
+	default:
+		return []ID{p.ID}
 	}
-	if err := json.Unmarshal(b, &refused); err != nil {
-		return nil, fmt.Errorf("cannot read the refusal list %s: %w", path, err)
-	}
-	return refused, nil
 }
 
-// KeepRefusals has the list outlive its process.
-func KeepRefusals(path string, refused []string) error {
-	b, err := json.Marshal(refused)
-	if err != nil {
-		return fmt.Errorf("cannot encode the refusal list: %w", err)
-	}
-	return writePrivate(path, b)
-}
-
-// ParseRevocable reads ROLE/NAME, or the NAME of a caller, where that is an
-// identity that can be revoked: one that nothing else ends.
+// ParseRevocable parses ROLE/NAME, or the NAME of a caller. Every role but control is revocable.
 func ParseRevocable(s string) (role Role, name string, err error) {
 	role, name = Caller, s
 	if r, n, ok := strings.Cut(s, "/"); ok {
 		role, name = Role(r), n
 	}
-	switch role {
-	case Caller, Agent, Relay, Prober:
-		return role, name, CheckName(name)
-	case Host, Gateway:
-		return role, name, fmt.Errorf("a %s is not revoked but retired: fairlead %ss retire %s", role, role, name)
+	if !role.Known() || role == Control {
+		return role, name, fmt.Errorf("cannot revoke an identity with role %q", role)
 	}
-	return role, name, fmt.Errorf("cannot revoke the identity of a %s: those of callers, agents, relays and probers can be", role)
+	return role, name, CheckName(name)
 }

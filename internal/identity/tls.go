@@ -12,9 +12,6 @@ import (
 
 // ServerOptions of [Keystore.ServerTLS]. The zero value is good.
 type ServerOptions struct {
-	// Refused is the refusal list: asked for every handshake, resumed ones
-	// included. Nil refuses nobody.
-	Refused func(id ID, serial string) bool
 	// Revoked are identities whose open connections end; they may shake hands,
 	// and a [Guard] tells them why they get no further. Nil is nobody.
 	Revoked *Refusals
@@ -110,25 +107,19 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 			if len(cs.PeerCertificates) == 0 {
 				return nil
 			}
-			return k.verifyClient(cs, opt.Refused)
+			return k.verifyClient(cs)
 		},
 	}
 }
 
-func (k *Keystore) verifyClient(cs tls.ConnectionState, refused func(ID, string) bool) error {
+func (k *Keystore) verifyClient(cs tls.ConnectionState) error {
 	m, err := k.material()
 	if err != nil {
 		return err
 	}
 	v := verifier{trustDomain: m.id.TrustDomain, roots: m.bundle, now: k.now()}
-	peer, err := v.verify(cs.PeerCertificates)
-	if err != nil {
-		return err
-	}
-	if refused != nil && refused(peer.ID, peer.Serial) {
-		return fmt.Errorf("%w: %s, serial %s", ErrRefused, peer.ID, peer.Serial)
-	}
-	return nil
+	_, err = v.verify(cs.PeerCertificates)
+	return err
 }
 
 // bootstrapTLS dials control without a certificate of one's own, and takes it

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -161,37 +160,6 @@ func TestAServerNamesTheClockOfACertificateFromTheFuture(t *testing.T) {
 		t.Error("let in")
 	}
 	p.logs.await(t, "clock is 10 days behind the certificate's issue time")
-}
-
-func TestAnIdentityOnTheRefusalListIsOutAtOnce(t *testing.T) {
-	var refuse atomic.Value
-	refuse.Store("")
-	p := startPlane(t, func(p *plane) {
-		p.refused = func(_ ID, serial string) bool { return serial == refuse.Load() }
-	})
-	host := newRole(t, p.authority, Host, "h", time.Now)
-	cfg := host.ClientTLS(Control)
-	cfg.NextProtos = []string{"http/1.1"}
-	open := dialGRPC(t, p.addr, ClientCredentials(host, Control))
-	if _, err := callGRPC(t, open, procRenew); err != nil {
-		t.Fatal(err)
-	}
-	if err := shakeOnce(p.addr, cfg); err != nil {
-		t.Fatal(err)
-	}
-	refuse.Store(host.current.leaf.SerialNumber.Text(16))
-	if _, err := callGRPC(t, open, procRenew); err == nil || !strings.Contains(err.Error(), ErrRefused.Error()) {
-		t.Errorf("on an open connection: %v", err)
-	}
-	if err := shakeOnce(p.addr, cfg); err == nil { // resumes the session above
-		t.Error("on a new connection: let in")
-	}
-	if err := p.authority.Issue(host, must[ID](t)(host.ID())); err != nil {
-		t.Fatal(err)
-	}
-	if err := shakeOnce(p.addr, cfg); err != nil {
-		t.Errorf("with another certificate: %v", err)
-	}
 }
 
 func TestARenewedCertificateIsShownFromTheNextConnectionOn(t *testing.T) {

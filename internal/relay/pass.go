@@ -3,7 +3,6 @@ package relay
 import (
 	"cmp"
 	"context"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -73,11 +72,6 @@ func (r *Relay) doors(p *pb.Doors) {
 // Beside carries what callers saw to the control that is followed, and hears
 // from it who is refused.
 func (r *Relay) Beside(ctx context.Context, conn grpc.ClientConnInterface) {
-	var hearing sync.WaitGroup
-	defer hearing.Wait()
-	if r.cfg.Revoked != nil {
-		hearing.Go(func() { r.followRefusals(ctx, conn) })
-	}
 	r.fan.send(ctx, conn)
 }
 

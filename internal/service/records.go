@@ -25,7 +25,7 @@ const (
 	KindDrill    = "drill"    // ULID: what was exercised, and its verdict
 	KindEvent    = "event"    // service name + "." + ULID
 	KindToken    = "token"    // join token id
-	KindCaller   = "caller"   // name of a caller that was given an identity
+	KindIdentity = "identity" // ROLE.NAME of an identity that joined or was issued
 	KindRevoked  = "revoked"  // ROLE.NAME of an identity that is refused
 	KindLeader   = "leader"   // "epoch", "beat"
 

@@ -459,7 +459,7 @@ func (x *IssueServiceResponse) GetBundlePem() []byte {
 
 type RevokeIdentityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Role of the identity: caller, agent, relay or prober; empty is caller.
+	// Any role except control. The default is caller.
 	Role string `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Why, for the record.
@@ -644,7 +644,7 @@ func (x *ListIdentitiesResponse) GetIdentities() []*GivenIdentity {
 	return nil
 }
 
-// GivenIdentity is one that was given to a caller, or one that was revoked.
+// GivenIdentity is an identity that was issued or revoked.
 type GivenIdentity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
@@ -749,7 +749,10 @@ func (x *GivenIdentity) GetReason() string {
 }
 
 type FollowRefusalsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revocations that the client already enforces, as ROLE/NAME. Control raises an alert for
+	// any that it lacks, but does not adopt them: only an operator may revoke.
+	Enforced      []string `protobuf:"bytes,1,rep,name=enforced,proto3" json:"enforced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -782,6 +785,13 @@ func (x *FollowRefusalsRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use FollowRefusalsRequest.ProtoReflect.Descriptor instead.
 func (*FollowRefusalsRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *FollowRefusalsRequest) GetEnforced() []string {
+	if x != nil {
+		return x.Enforced
+	}
+	return nil
 }
 
 type FollowRefusalsResponse struct {
@@ -884,8 +894,9 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\arevoked\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\arevoked\x12\x1d\n" +
 	"\n" +
 	"revoked_by\x18\a \x01(\tR\trevokedBy\x12\x16\n" +
-	"\x06reason\x18\b \x01(\tR\x06reason\"\x17\n" +
-	"\x15FollowRefusalsRequest\"2\n" +
+	"\x06reason\x18\b \x01(\tR\x06reason\"3\n" +
+	"\x15FollowRefusalsRequest\x12\x1a\n" +
+	"\benforced\x18\x01 \x03(\tR\benforced\"2\n" +
 	"\x16FollowRefusalsResponse\x12\x18\n" +
 	"\arefused\x18\x01 \x03(\tR\arefused2\xc8\x04\n" +
 	"\x0fIdentityService\x12;\n" +

@@ -49,9 +49,9 @@ type IdentityServiceClient interface {
 	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
 	// answered to it from then on, and its connections end.
 	RevokeIdentity(ctx context.Context, in *RevokeIdentityRequest, opts ...grpc.CallOption) (*RevokeIdentityResponse, error)
-	// ListIdentities is of those that were given to callers, and of all that were revoked.
+	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
-	// FollowRefusals tells a relay the refusal list, whole, at once and whenever it changes.
+	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
 	FollowRefusals(ctx context.Context, in *FollowRefusalsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRefusalsResponse], error)
 }
 
@@ -163,9 +163,9 @@ type IdentityServiceServer interface {
 	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
 	// answered to it from then on, and its connections end.
 	RevokeIdentity(context.Context, *RevokeIdentityRequest) (*RevokeIdentityResponse, error)
-	// ListIdentities is of those that were given to callers, and of all that were revoked.
+	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error)
-	// FollowRefusals tells a relay the refusal list, whole, at once and whenever it changes.
+	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
 	FollowRefusals(*FollowRefusalsRequest, grpc.ServerStreamingServer[FollowRefusalsResponse]) error
 	mustEmbedUnimplementedIdentityServiceServer()
 }

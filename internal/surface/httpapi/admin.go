@@ -51,6 +51,9 @@ func (a *API) mint(ctx context.Context, role identity.Role, name string, ttl tim
 	if err != nil {
 		return "", rec, fault.Wrap(fault.Invalid, "", err)
 	}
+	if err := a.notRevoked(ctx, role, name); err != nil {
+		return "", rec, err
+	}
 	body, err := json.Marshal(rec)
 	if err != nil {
 		return "", rec, fmt.Errorf("cannot encode token record: %w", err)
@@ -114,7 +117,7 @@ func gatewayTo(s service.GatewayState) *fairleadv1.GatewayStatus {
 	return out
 }
 
-// RetireGateway ends the membership of a gateway that will not come back.
+// RetireGateway ends the membership of a gateway and revokes its identity.
 func (a *API) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1.RetireGatewayRequest]) (*connect.Response[fairleadv1.RetireGatewayResponse], error) {
 	name := req.Msg.GetName()
 	known, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
@@ -128,7 +131,8 @@ func (a *API) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1
 	if err := isKnown("gateway", name, names); err != nil {
 		return nil, err
 	}
-	if err := a.Leader.RetireGateway(ctx, name); err != nil {
+	retire := func(w ...store.Write) error { return a.Leader.RetireGateway(ctx, name, w...) }
+	if err := a.revoke(ctx, identity.Gateway, name, "retired", retire); err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.RetireGatewayResponse{}), nil
@@ -151,7 +155,7 @@ func (a *API) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoReques
 	g := a.Store.Guarantee()
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
 		Version: a.Version, Incarnation: a.Store.Incarnation(), Epoch: a.Leader.Epoch().String(), Leading: a.Leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alarms: a.Leader.Alarms(""), GatewayUrl: a.gatewayURL(),
+		Store: g.Engine, Guarantee: g.Description, Alarms: slices.Concat(a.Leader.Alarms(""), a.revocationAlerts()), GatewayUrl: a.gatewayURL(),
 	}), nil
 }
 

@@ -9,7 +9,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // members are the known hosts, by name.
@@ -31,13 +33,14 @@ func (a *API) knownHost(ctx context.Context, name string) error {
 	return isKnown("host", name, names)
 }
 
-// RetireHost ends the membership of a host that will not come back.
+// RetireHost ends the membership of a host and revokes its identity.
 func (a *API) RetireHost(ctx context.Context, req *connect.Request[fairleadv1.RetireHostRequest]) (*connect.Response[fairleadv1.RetireHostResponse], error) {
 	name := req.Msg.GetName()
 	if err := a.knownHost(ctx, name); err != nil {
 		return nil, err
 	}
-	if err := a.Leader.RetireHost(ctx, name); err != nil {
+	retire := func(w ...store.Write) error { return a.Leader.RetireHost(ctx, name, w...) }
+	if err := a.revoke(ctx, identity.Host, name, "retired", retire); err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.RetireHostResponse{}), nil

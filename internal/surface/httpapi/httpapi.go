@@ -54,10 +54,10 @@ type Leader interface {
 	RetryAt(saga string) time.Time
 	// Stops of a service that wait for callers.
 	Stops(service string) []service.StopWait
-	// RetireGateway ends the membership of a gateway that is gone for good.
-	RetireGateway(ctx context.Context, name string) error
-	// RetireHost ends the membership of a host that is gone for good.
-	RetireHost(ctx context.Context, name string) error
+	// RetireGateway ends the membership of a gateway and commits the writes atomically with that.
+	RetireGateway(ctx context.Context, name string, with ...store.Write) error
+	// RetireHost ends the membership of a host and commits the writes atomically with that.
+	RetireHost(ctx context.Context, name string, with ...store.Write) error
 	// DrainHost says whether anything is to run on a host.
 	DrainHost(ctx context.Context, name string, drain bool) error
 }
@@ -84,7 +84,7 @@ type Config struct {
 	Discovery Discovery
 	// Views tells who picks by which view; nil knows of nobody.
 	Views Views
-	// Refusals are told to relays, and read anew once one was added; nil keeps none.
+	// Refusals is this server's copy of the revocation list. The default is not persisted.
 	Refusals *identity.Refusals
 	// Drills exercises what is claimed; nil makes none.
 	Drills Drills
@@ -117,7 +117,8 @@ type API struct {
 	// uses guards artifacts between a deploy that names one and the collector.
 	uses       artifactUses
 	challenges challenges
-	refusing   sync.Mutex // who reads the refusal list
+	// revocationClients maps the request of each open FollowRefusals stream to its peer.
+	revocationClients sync.Map
 }
 
 // New returns an API.
@@ -127,6 +128,9 @@ func New(c Config) *API {
 	}
 	if c.MaxArtifact == 0 {
 		c.MaxArtifact = 4 << 30
+	}
+	if c.Refusals == nil {
+		c.Refusals = &identity.Refusals{}
 	}
 	if c.Refused == nil {
 		c.Refused = func(error) {}

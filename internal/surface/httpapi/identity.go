@@ -28,10 +28,17 @@ func (a *API) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fairleadv1.
 	}
 	tokens := tokenStore{a}
 	rec, _, err := tokens.Token(ctx, tok.ID)
+	if err == nil {
+		err = tok.Matches(rec, a.Now()) // authenticate before revealing which names exist
+	}
 	if err != nil {
 		return nil, joinFault(err)
 	}
-	if err := a.notRevoked(ctx, rec.Role, cmp.Or(rec.Name, m.GetName())); err != nil {
+	name := cmp.Or(rec.Name, m.GetName())
+	if err := identity.CheckName(name); err != nil {
+		return nil, joinFault(err)
+	}
+	if err := a.notRevoked(ctx, rec.Role, name); err != nil {
 		return nil, err
 	}
 	if rec.Name == "" && rec.UsedKey == "" { // one that was used is good for whom it made only
@@ -48,10 +55,8 @@ func (a *API) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fairleadv1.
 	if err != nil {
 		return nil, fault.Wrap(fault.Invalid, "", err)
 	}
-	if id.Role == identity.Caller {
-		if err := a.giveCaller(ctx, id.Name, true); err != nil {
-			return nil, err
-		}
+	if err := a.claimName(ctx, id, tok.ID, rec.Name != ""); err != nil {
+		return nil, err
 	}
 	a.Log.Info("joined by token", "identity", id.String(), "token", tok.ID)
 	return &fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: a.Authority.Bundle()}, nil
@@ -60,18 +65,31 @@ func (a *API) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fairleadv1.
 // nameIsFree refuses the name of a known member to the bearer of a token that
 // is not bound to it: whoever holds one could otherwise become any of them.
 func (a *API) nameIsFree(ctx context.Context, role identity.Role, name string) error {
-	kind := map[identity.Role]string{identity.Host: service.KindHost, identity.Gateway: service.KindGateway, identity.Prober: service.KindProber, identity.Caller: service.KindCaller}[role]
-	if kind == "" {
-		return nil
+	// A restored store may lack the record of a join, so members and subscribers count too.
+	if _, subscribed := a.subscribers(role)[name]; subscribed {
+		return nameInUse(role, name)
 	}
-	doc, err := a.Store.Get(ctx, store.Key{Kind: kind, Name: name})
-	var left struct{ Retired bool }
-	if errors.Is(err, store.ErrNotFound) || err == nil && json.Unmarshal(doc.Body, &left) == nil && left.Retired {
-		return nil
+	keys := []store.Key{issuedKey(role, name)}
+	if kind := memberKinds[role]; kind != "" {
+		keys = append(keys, store.Key{Kind: kind, Name: name})
 	}
-	if err != nil {
-		return Coded(err)
+	for _, key := range keys {
+		if _, err := a.Store.Get(ctx, key); err == nil {
+			return nameInUse(role, name)
+		} else if !errors.Is(err, store.ErrNotFound) {
+			return Coded(err)
+		}
 	}
+	return nil
+}
+
+var memberKinds = map[identity.Role]string{
+	identity.Host:    service.KindHost,
+	identity.Gateway: service.KindGateway,
+	identity.Prober:  service.KindProber,
+}
+
+func nameInUse(role identity.Role, name string) error {
 	return fault.New(fault.Exists, fmt.Sprintf("to let it join again: fairlead token create --role %s --name %s", role, name),
 		"a %s named %q is known already, and the token is not bound to that name", role, name)
 }
@@ -97,6 +115,9 @@ func (a *API) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv
 	p := identity.PeerFromContext(ctx)
 	if p.Anonymous() || p.Local {
 		return nil, fault.New(fault.Unauthenticated, "join with a token", "nobody's identity cannot be renewed")
+	}
+	if p.ID.Role == identity.Control {
+		return nil, fault.New(fault.Forbidden, "", "control certificates cannot be renewed remotely")
 	}
 	if p.ID.Role == identity.Service {
 		if err := a.mayHold(ctx, p.HeldBy, p.ID.Name); err != nil {
@@ -124,7 +145,7 @@ func (a *API) IssueCaller(ctx context.Context, m *fairleadv1.IssueCallerRequest)
 	if err != nil {
 		return nil, fault.Wrap(fault.Invalid, "", err)
 	}
-	if err := a.giveCaller(ctx, m.GetName(), m.GetAgain()); err != nil {
+	if err := a.claimName(ctx, id, "", m.GetAgain()); err != nil {
 		return nil, err
 	}
 	a.Log.Info("a caller's identity was issued", "identity", id.String(), "by", principal(ctx))
@@ -142,6 +163,9 @@ func (a *API) IssueService(ctx context.Context, m *fairleadv1.IssueServiceReques
 		return nil, err
 	}
 	if err := a.mayHold(ctx, p.ID.Name, m.GetService()); err != nil {
+		return nil, err
+	}
+	if err := a.notRevoked(ctx, identity.Service, m.GetService()); err != nil {
 		return nil, err
 	}
 	id := identity.ID{TrustDomain: a.Authority.TrustDomain(), Role: identity.Service, Name: m.GetService()}

@@ -39,7 +39,7 @@ func TestAnUnboundTokenCannotTakeTheNameOfAKnownMember(t *testing.T) {
 			t.Errorf("a new name: %v", err)
 		}
 		w.put(service.KindHost, "h3", service.Host{Name: "h3", Retired: true})
-		if err := w.join(w.keystore(), mint(""), "h3"); err != nil {
+		if err := w.join(w.keystore(), mint(""), "h3"); !errors.Is(err, fault.Exists) {
 			t.Errorf("the name of a host that was retired: %v", err)
 		}
 	})

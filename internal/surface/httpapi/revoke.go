@@ -1,9 +1,12 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -18,12 +21,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-// givenCaller says that a caller's identity was given away.
-type givenCaller struct {
-	Name  string    `json:"name"`
-	At    time.Time `json:"at"` // the last time
-	By    string    `json:"by,omitempty"`
-	Times uint32    `json:"times"`
+// issuedIdentity records that a name is in use.
+type issuedIdentity struct {
+	Role  identity.Role `json:"role"`
+	Name  string        `json:"name"`
+	At    time.Time     `json:"at"` // most recent issue
+	By    string        `json:"by,omitempty"`
+	Token string        `json:"token,omitempty"` // ID of the join token, if one was used
+	Times uint32        `json:"times"`
+}
+
+func issuedKey(role identity.Role, name string) store.Key {
+	return store.Key{Kind: service.KindIdentity, Name: string(role) + "." + name}
 }
 
 // revoked says that an identity is refused, for good.
@@ -39,32 +48,39 @@ func revokedKey(role identity.Role, name string) store.Key {
 	return store.Key{Kind: service.KindRevoked, Name: string(role) + "." + name}
 }
 
-// giveCaller records that a caller is given its identity, before it has it. One
-// that was given is given again only where that is asked for.
-func (a *API) giveCaller(ctx context.Context, name string, again bool) error {
-	if err := a.notRevoked(ctx, identity.Caller, name); err != nil {
+// claimName records an identity before its certificate is returned. Of concurrent claims, one
+// succeeds. A name that is in use needs reissue, unless the same join token is being retried.
+func (a *API) claimName(ctx context.Context, id identity.ID, token string, reissue bool) error {
+	if err := a.notRevoked(ctx, id.Role, id.Name); err != nil {
 		return err
 	}
-	rec, version, found, err := get[givenCaller](ctx, a.Store, service.KindCaller, name)
-	if err != nil {
+	key := issuedKey(id.Role, id.Name)
+	rec, version, found, err := get[issuedIdentity](ctx, a.Store, key.Kind, key.Name)
+	switch {
+	case err != nil:
 		return err
-	}
-	if found && !again {
+	case token != "" && rec.Token == token:
+		return nil
+	case found && !reissue && token != "":
+		return nameInUse(id.Role, id.Name)
+	case found && !reissue:
 		return fault.New(fault.Exists,
-			"renew it where it is: fairlead identity renew FOLDER; give it to another key as well: --again; if the key is lost or stolen: fairlead identity revoke "+name+", and take another name",
-			"the identity of caller %s was given already, on %s by %s", name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), orSomebody(rec.By))
+			"renew it where it is: fairlead identity renew FOLDER; give it to another key as well: --again; if the key is lost or stolen: fairlead identity revoke "+id.Name+", and take another name",
+			"the identity of caller %s was given already, on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), orSomebody(rec.By))
 	}
-	rec = givenCaller{Name: name, At: a.Now(), By: principal(ctx), Times: rec.Times + 1}
-	body, err := json.Marshal(rec)
+	body, err := json.Marshal(issuedIdentity{
+		Role: id.Role, Name: id.Name, At: a.Now(), By: principal(ctx), Token: token, Times: rec.Times + 1,
+	})
 	if err != nil {
-		return fmt.Errorf("cannot encode the record of a caller: %w", err)
+		return fmt.Errorf("cannot encode an identity record: %w", err)
 	}
 	err = a.apply(ctx, store.Apply{
-		ID: a.NewID(), Checks: []store.Check{{Key: revokedKey(identity.Caller, name)}},
-		Writes: []store.Write{{Key: store.Key{Kind: service.KindCaller, Name: name}, Expect: version, Body: body}},
+		ID: a.NewID(), Checks: []store.Check{{Key: revokedKey(id.Role, id.Name)}},
+		Writes: []store.Write{{Key: key, Expect: version, Body: body}},
 	})
 	if store.AsConflict(err) != nil {
-		return fault.New(fault.Conflict, "look at fairlead identity list, and ask again", "the identity of caller %s is given or revoked by somebody else just now", name)
+		return fault.New(fault.Conflict, "check `fairlead identity list` and try again",
+			"%s was issued or revoked by a concurrent request", id)
 	}
 	return err
 }
@@ -97,50 +113,104 @@ func (a *API) RevokeIdentity(ctx context.Context, m *fairleadv1.RevokeIdentityRe
 	}
 	role, name, err := identity.ParseRevocable(subject)
 	if err != nil {
-		return nil, fault.Wrap(fault.Invalid, "name a caller by its NAME, others by agent/NAME, relay/NAME or prober/NAME", err)
+		return nil, fault.Wrap(fault.Invalid, "use ROLE/NAME; `fairlead identity revoke --help` lists the roles", err)
 	}
 	id := identity.ID{TrustDomain: a.Authority.TrustDomain(), Role: role, Name: name}
-	body, err := json.Marshal(revoked{Role: role, Name: name, At: a.Now(), By: principal(ctx), Reason: cut(m.GetReason(), mostReason)})
-	if err != nil {
-		return nil, fmt.Errorf("cannot encode a revocation: %w", err)
-	}
-	key := revokedKey(role, name)
-	err = a.apply(ctx, store.Apply{ID: a.NewID(), Writes: []store.Write{{Key: key, Body: body}}, Essential: true})
-	if store.AsConflict(err) != nil {
-		err = nil // it was revoked before: that is what is asked for
-	}
+	err = a.revoke(ctx, role, name, cut(m.GetReason(), mostReason), func(w ...store.Write) error {
+		if len(w) == 0 {
+			return nil
+		}
+		return a.apply(ctx, store.Apply{ID: a.NewID(), Writes: w, Essential: true})
+	})
 	if err != nil {
 		return nil, err
 	}
-	if err := a.LoadRefusals(ctx); err != nil {
-		a.Log.Warn("a revocation is in force within a second, and not yet", "identity", id.String(), "error", err)
-	}
-	a.Log.Info("an identity was revoked", "identity", id.String(), "by", principal(ctx))
 	return &fairleadv1.RevokeIdentityResponse{Identity: id.String()}, nil
 }
 
-// LoadRefusals has the refusal list be what the store says.
-func (a *API) LoadRefusals(ctx context.Context) error {
-	if a.Refusals == nil {
-		return nil
+// revoke passes the revocation record to commit and then enforces it. If the identity is already
+// revoked, commit receives no writes, which preserves the original author and reason.
+func (a *API) revoke(
+	ctx context.Context, role identity.Role, name, reason string, commit func(...store.Write) error,
+) error {
+	key := revokedKey(role, name)
+	if _, err := a.Store.Get(ctx, key); err == nil {
+		return commit()
+	} else if !errors.Is(err, store.ErrNotFound) {
+		return err
 	}
-	a.refusing.Lock() // so that none is replaced by an older one
-	defer a.refusing.Unlock()
+	rec := revoked{Role: role, Name: name, At: a.Now(), By: principal(ctx), Reason: reason}
+	body, err := json.Marshal(rec)
+	if err != nil {
+		return fmt.Errorf("cannot encode a revocation: %w", err)
+	}
+	if err := commit(store.Write{Key: key, Any: true, Body: body}); err != nil {
+		return err
+	}
+	subject := string(role) + "/" + name
+	a.Log.Info("identity revoked", "identity", subject, "by", rec.By, "reason", reason)
+	if err := a.Refusals.Add([]string{subject}); err != nil {
+		a.Log.Warn("cannot save the local copy of the revocation list; will retry", "error", err)
+	}
+	return nil
+}
+
+// ErrRevocationsNotSaved means that all revocations are enforced, but a copy was not written.
+var ErrRevocationsNotSaved = errors.New("cannot save revocations")
+
+// SyncRevocations merges the store's revocations and this server's local copy in both directions.
+// The store lacks some after it has been restored from a backup.
+func (a *API) SyncRevocations(ctx context.Context) error {
+	local, _ := a.Refusals.List() // before the store, so a concurrent revocation does not look lost
 	docs, _, err := a.Store.List(ctx, service.KindRevoked)
 	if err != nil {
 		return err
 	}
-	names := make([]string, len(docs)) // by the keys: a body that cannot be read lets nobody in
-	for i, d := range docs {
-		names[i] = strings.Replace(d.Name, ".", "/", 1)
+	stored := make(map[string]bool, len(docs))
+	for _, d := range docs {
+		stored[strings.Replace(d.Name, ".", "/", 1)] = true // the key, in case the body is corrupt
 	}
-	a.Refusals.Set(names)
+	err = a.Refusals.Add(slices.Collect(maps.Keys(stored)))
+	for _, subject := range local {
+		if stored[subject] {
+			continue
+		}
+		_, restoreErr := a.RevokeIdentity(ctx, &fairleadv1.RevokeIdentityRequest{
+			Name: subject, Reason: "missing from the store; recovered from control's local copy",
+		})
+		err = cmp.Or(err, restoreErr)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrRevocationsNotSaved, err)
+	}
 	return nil
 }
 
-// ListIdentities is of callers' identities, and of all that were revoked.
+// revocationAlerts reports revocations that a connected gateway or relay enforces and control
+// lacks, which happens when control's whole data directory is restored.
+func (a *API) revocationAlerts() (alerts []string) {
+	const maxListed = 10
+	for request, peer := range a.revocationClients.Range {
+		var lost []string
+		for _, subject := range request.(*fairleadv1.FollowRefusalsRequest).GetEnforced() {
+			role, name, err := identity.ParseRevocable(subject)
+			if err == nil && !a.Refusals.Refused(identity.ID{Role: role, Name: name}) {
+				lost = append(lost, subject)
+			}
+		}
+		if len(lost) > 0 {
+			alerts = append(alerts, fmt.Sprintf("Control lacks %d of the revocations that %s enforces, "+
+				"probably after a restore: %s. Run `fairlead identity revoke` for each.",
+				len(lost), peer, strings.Join(lost[:min(len(lost), maxListed)], ", ")))
+		}
+	}
+	slices.Sort(alerts)
+	return slices.Compact(alerts)
+}
+
+// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 func (a *API) ListIdentities(ctx context.Context) (*fairleadv1.ListIdentitiesResponse, error) {
-	given, _, err := list[givenCaller](ctx, a.Store, service.KindCaller, nil)
+	given, _, err := list[issuedIdentity](ctx, a.Store, service.KindIdentity, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +227,7 @@ func (a *API) ListIdentities(ctx context.Context) (*fairleadv1.ListIdentitiesRes
 		return all[key]
 	}
 	for _, g := range given {
-		x := of(identity.Caller, g.Name)
+		x := of(g.Role, g.Name)
 		x.Given, x.GivenBy, x.Times = timestamppb.New(g.At), g.By, g.Times
 	}
 	for _, r := range refused {
@@ -174,11 +244,10 @@ func (a *API) ListIdentities(ctx context.Context) (*fairleadv1.ListIdentitiesRes
 	return resp, nil
 }
 
-// FollowRefusals tells a relay who is refused.
-func (i identityGRPC) FollowRefusals(_ *fairleadv1.FollowRefusalsRequest, s grpc.ServerStreamingServer[fairleadv1.FollowRefusalsResponse]) error {
-	if i.api.Refusals == nil {
-		return fault.ToGRPC(fault.New(fault.Unavailable, "", "this control keeps no refusal list"))
-	}
+// FollowRefusals streams the revocation list to a relay or gateway.
+func (i identityGRPC) FollowRefusals(m *fairleadv1.FollowRefusalsRequest, s grpc.ServerStreamingServer[fairleadv1.FollowRefusalsResponse]) error {
+	i.api.revocationClients.Store(m, identity.PeerFromContext(s.Context()))
+	defer i.api.revocationClients.Delete(m)
 	for {
 		refused, changed := i.api.Refusals.List()
 		if err := s.Send(&fairleadv1.FollowRefusalsResponse{Refused: refused}); err != nil {

@@ -127,7 +127,7 @@ func (w *world) Alarms(s string) []string {
 	return w.alarms
 }
 
-func (w *world) RetireGateway(_ context.Context, name string) error {
+func (w *world) RetireGateway(_ context.Context, name string, _ ...store.Write) error {
 	w.retired = append(w.retired, name)
 	return nil
 }
@@ -150,7 +150,7 @@ func (w *world) DrainHost(ctx context.Context, name string, drain bool) error {
 	return err
 }
 
-func (w *world) RetireHost(_ context.Context, name string) error {
+func (w *world) RetireHost(_ context.Context, name string, _ ...store.Write) error {
 	w.retired = append(w.retired, "host "+name)
 	return nil
 }

@@ -71,9 +71,9 @@ type IdentityServiceClient interface {
 	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
 	// answered to it from then on, and its connections end.
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
-	// ListIdentities is of those that were given to callers, and of all that were revoked.
+	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
-	// FollowRefusals tells a relay the refusal list, whole, at once and whenever it changes.
+	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
 	FollowRefusals(context.Context, *connect.Request[v1.FollowRefusalsRequest]) (*connect.ServerStreamForClient[v1.FollowRefusalsResponse], error)
 }
 
@@ -196,9 +196,9 @@ type IdentityServiceHandler interface {
 	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
 	// answered to it from then on, and its connections end.
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
-	// ListIdentities is of those that were given to callers, and of all that were revoked.
+	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
-	// FollowRefusals tells a relay the refusal list, whole, at once and whenever it changes.
+	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
 	FollowRefusals(context.Context, *connect.Request[v1.FollowRefusalsRequest], *connect.ServerStream[v1.FollowRefusalsResponse]) error
 }
 

@@ -1,0 +1,93 @@
+package daemon
+
+import (
+	"context"
+	"log/slog"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/identity"
+)
+
+const revocationsFile = "revoked.json"
+
+// openRevocations loads a role's copy of the revocation list. A corrupt file prevents startup,
+// because ignoring it would readmit revoked identities.
+func (p *process) openRevocations(role identity.Role, dir string) (*identity.Refusals, error) {
+	list, err := identity.OpenRefusals(filepath.Join(dir, revocationsFile))
+	if err != nil {
+		const hint = "remove the file; it is rebuilt once the control plane is reachable"
+		return nil, fault.Wrap(fault.NeedsOperator, hint, err)
+	}
+	p.ops.Registry().MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Namespace: "fairlead", Name: "revoked_identities",
+		Help:        "Number of revoked identities that this server denies.",
+		ConstLabels: prometheus.Labels{"role": string(role)},
+	}, func() float64 {
+		all, _ := list.List()
+		return float64(len(all))
+	}))
+	return list, nil
+}
+
+// revocationWatcher keeps the revocation list of a gateway or relay up to date.
+type revocationWatcher struct {
+	list     *identity.Refusals
+	keys     *identity.Keystore
+	controls []string
+	log      *slog.Logger
+	// evictHost, if set, is called for every revoked host after each update.
+	evictHost func(name string)
+}
+
+// run watches all control-plane replicas, so revocations arrive even without a leader.
+func (w revocationWatcher) run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	for _, address := range w.controls {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				err := w.watch(ctx, address)
+				w.log.Debug("revocation stream ended", "control", address, "error", err)
+				sleep(ctx, refusalsEvery)
+			}
+		})
+	}
+	wg.Wait()
+	return nil
+}
+
+func (w revocationWatcher) watch(ctx context.Context, address string) error {
+	conn, err := grpc.NewClient(address, dialOptions(w.keys, identity.Control)...)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	enforced, _ := w.list.List()
+	request := &fairleadv1.FollowRefusalsRequest{Enforced: enforced}
+	stream, err := fairleadv1.NewIdentityServiceClient(conn).FollowRefusals(ctx, request)
+	if err != nil {
+		return err
+	}
+	for {
+		update, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		err = w.list.Add(update.GetRefused())
+		for _, subject := range update.GetRefused() {
+			if name, ok := strings.CutPrefix(subject, "host/"); ok && w.evictHost != nil {
+				w.evictHost(name)
+			}
+		}
+		if err != nil {
+			w.log.Warn("cannot save the revocation list; will retry", "error", err)
+			return nil
+		}
+	}
+}
