@@ -94,9 +94,9 @@ func (c *Control) AdmitProber(ctx context.Context, name string, kept view.Epoch)
 	return t.heed(ctx, "prober "+name, kept)
 }
 
-// mostEpoch is far beyond what is reached by one at each change of the lead, and
-// far below where numbers end.
-const mostEpoch = 1 << 53
+// maxEpochGap is how many changes of leader a restored store may have missed. Peers' epochs cannot
+// be verified, so the limit counts from the start of the term and repeated claims do not add up.
+const maxEpochGap = 10_000
 
 // heed takes the next epoch above one that somebody has kept: a store that is
 // older than the world must not lead it with a number from its past.
@@ -105,8 +105,10 @@ func (t *term) heed(ctx context.Context, who string, kept view.Epoch) error {
 	if kept.Zero() || order != view.Newer && order != view.Rival {
 		return nil
 	}
-	if kept.Number > mostEpoch {
-		return fault.New(fault.Invalid, "its data folder is damaged: move it away, and have it join again", "%s has kept epoch %d, and no leader counts that far", who, kept.Number)
+	if kept.Number > t.firstEpoch+maxEpochGap {
+		return fault.New(fault.Invalid, "move its data directory away and join again, or revoke it",
+			"%s reports epoch %d, more than %d above this leader's initial epoch %d",
+			who, kept.Number, maxEpochGap, t.firstEpoch)
 	}
 	t.c.alarm(alarmEpoch, fmt.Sprintf("%s has kept epoch %d of another leader, this one led with %d: the store is older than the world; the next epoch above is taken",
 		who, kept.Number, t.led.Epoch().Number))

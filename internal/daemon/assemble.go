@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"time"
 
@@ -33,6 +34,9 @@ import (
 func (c *controlRole) assemble() {
 	c.hosts = attach.New(attach.Config{
 		PeerName: peerName, Logger: c.p.log.With("part", "attach"), Artifacts: c.artifact,
+		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
+			return httpapi.Coded(c.api.AuthorizeArtifact(ctx, host, digest))
+		},
 		Relays: func() []string { return c.views.Doors().Relays },
 		Admit: func(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, error) {
 			return c.leader.AdmitHost(ctx, h, kept)
@@ -68,6 +72,7 @@ func (c *controlRole) assemble() {
 		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: c.discovery,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, NewID: newID, Rand: rand.Reader, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
+		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})
 	c.artifacts = newArtifactMetrics(c.p.ops.Registry())
 	c.way = newWay(c)

@@ -10,8 +10,10 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net/netip"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 
@@ -54,6 +56,20 @@ type process struct {
 	cli.Process
 	log *slog.Logger
 	ops *telemetry.Ops
+
+	listeners sync.Map // set of HOST:PORT strings
+}
+
+// listensOn reports whether the address is known to reach one of this process's listeners.
+func (p *process) listensOn(target netip.AddrPort) bool {
+	for address := range p.listeners.Range {
+		own, _ := netip.ParseAddrPort(address.(string))
+		viaWildcard := own.Addr().IsUnspecified() && target.Addr().IsLoopback()
+		if own == target || viaWildcard && own.Port() == target.Port() {
+			return true
+		}
+	}
+	return false
 }
 
 func newProcess(p cli.Process) (*process, error) {
@@ -88,6 +104,7 @@ func (p *process) serveOps(address string) (string, error) {
 	if err != nil {
 		return "", cannotListen("--ops", address, err)
 	}
+	p.listeners.Store(addr.String(), nil)
 	return addr.String(), nil
 }
 

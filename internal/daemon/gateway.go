@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -77,14 +78,16 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		Name: cfg.name, Session: session, Public: cfg.public, Poll: cfg.poll, Dir: folder, Tables: g.tables, Views: g.views,
 		ServerCreds: g.keys.RoleCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
-			grpc.ChainUnaryInterceptor(guard.Unary),
-			grpc.ChainStreamInterceptor(guard.Stream),
+			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
+			grpc.ChainStreamInterceptor(guard.Stream, validate.Stream),
 		},
 		PeerName: peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drain, BodyTimeout: cfg.bodyTimeout, Stopping: cfg.stopping, Watch: p.ops.Watch,
 	})
 	if err != nil {
 		return nil, fault.Wrap(fault.Invalid, "", err)
 	}
+	p.listeners.Store(g.gateway.PublicAddr().String(), nil)
+	p.listeners.Store(g.gateway.PollAddr().String(), nil)
 	// 3. The holder, after the proxy, because it tells control the addresses.
 	g.holder, err = resolver.OpenHolder(resolver.HolderConfig{
 		Name: cfg.name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), PollAddress: g.gateway.PollAddr().String(),

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 )
 
 // hostRole is one host and its trust.
@@ -115,6 +116,9 @@ func (Roles) Host(ctx context.Context, o cli.HostOptions) (err error) {
 	advertise, err := netip.ParseAddr(o.Advertise)
 	if err != nil {
 		return fault.New(fault.Invalid, "give the IP address at which gateways reach this machine", "--advertise %q is not an address: %w", o.Advertise, err)
+	}
+	if err := validate.Label(o.Zone); err != nil {
+		return fault.New(fault.Invalid, "", "invalid --zone: %w", err)
 	}
 	if err := free(port{"--ops", o.Ops}); err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/prober"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 )
 
 // proberRole is one prober and its trust.
@@ -87,6 +88,9 @@ func (Roles) Prober(ctx context.Context, o cli.ProberOptions) (err error) {
 	// 1. What can be refused is refused before anything is made.
 	if err := identity.CheckName(o.Name); err != nil {
 		return fault.Wrap(fault.Invalid, "", err)
+	}
+	if err := validate.Label(o.Zone); err != nil {
+		return fault.New(fault.Invalid, "", "invalid --zone: %w", err)
 	}
 	if err := free(port{"--ops", o.Ops}); err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/relay"
 	"github.com/fairlead-platform/fairlead/internal/surface/stream"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 )
 
 // relayRole is one relay, the port at which it is subscribed to, and its trust.
@@ -95,8 +97,8 @@ func (r *relayRole) serve(ctx context.Context) {
 	guard := identity.Guard{Socket: identity.SocketRelay, Revoked: r.refusals}
 	r.grpc = grpc.NewServer(append(stream.ServerOptions(),
 		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.refusals})),
-		grpc.ChainUnaryInterceptor(guard.Unary),
-		grpc.ChainStreamInterceptor(guard.Stream))...)
+		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
+		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
 	r.relay.Register(r.grpc)
 	r.watching = start(ctx, r.revocations.run)
 	r.following = start(ctx, r.relay.Run)
@@ -128,6 +130,9 @@ func (Roles) Relay(ctx context.Context, o cli.RelayOptions) (err error) {
 	// 1. What can be refused is refused before anything is made.
 	if err := identity.CheckName(o.Name); err != nil {
 		return fault.Wrap(fault.Invalid, "", err)
+	}
+	if err := validate.Address(strings.ToLower(o.Advertise)); o.Advertise != "" && err != nil {
+		return fault.New(fault.Invalid, "", "invalid --advertise: %w", err)
 	}
 	if err := free(port{"--listen", o.Listen}, port{"--ops", o.Ops}); err != nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/outage"
 	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
 	"github.com/fairlead-platform/fairlead/internal/surface/stream"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 )
 
 // serve opens the sockets and begins to lead.
@@ -30,6 +31,7 @@ func (c *controlRole) serve(ctx context.Context, api string) error {
 		return cannotListen("--api", api, err)
 	}
 	c.listening = ln.Addr().String()
+	c.p.listeners.Store(c.listening, nil)
 	c.address = dialable(c.listening)
 	if c.socket, err = listenSocket(filepath.Join(c.p.Data, cli.SocketName)); err != nil {
 		return errors.Join(err, ln.Close())
@@ -46,8 +48,8 @@ func (c *controlRole) serve(ctx context.Context, api string) error {
 	guard := identity.Guard{Socket: identity.SocketControl, Revoked: c.refusals}
 	c.grpc = grpc.NewServer(append(stream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.refusals)),
-		grpc.ChainUnaryInterceptor(guard.Unary),
-		grpc.ChainStreamInterceptor(guard.Stream))...)
+		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
+		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)
 	c.gateways.Register(c.grpc)
 	c.views.Register(c.grpc)

@@ -69,8 +69,7 @@ func (r *Relay) doors(p *pb.Doors) {
 	r.keepDoors(d)
 }
 
-// Beside carries what callers saw to the control that is followed, and hears
-// from it who is refused.
+// Beside forwards subscribers' outcome reports to control.
 func (r *Relay) Beside(ctx context.Context, conn grpc.ClientConnInterface) {
 	r.fan.send(ctx, conn)
 }

@@ -43,6 +43,9 @@ type Config struct {
 	Admit func(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, error)
 	// Artifacts opens an artifact by digest; nil means that there are none.
 	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
+	// AuthorizeArtifact decides whether a host may fetch an artifact that no pending command
+	// names. If it is nil, every fetch is allowed.
+	AuthorizeArtifact func(ctx context.Context, host, digest string) error
 	// Relays that serve views now, of which hosts tell what they start; nil is none.
 	Relays func() []string
 	// Logger; nil means none.

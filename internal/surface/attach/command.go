@@ -63,6 +63,10 @@ func (s *Server) command(ctx context.Context, host string, cmd *pb.HostCommand) 
 		return fault.New(fault.Unavailable, "", "cannot reach host %q: %w", host, err)
 	}
 	cmd.Id = rand.Text()
+	if digest := cmd.GetPrepare().GetTemplate().GetArtifact(); digest != "" {
+		c.artifacts.Store(cmd.GetId(), digest)
+		defer c.artifacts.Delete(cmd.GetId())
+	}
 	answer := make(chan *pb.CommandResult, 1)
 	c.expect(cmd.GetId(), answer)
 	defer c.expect(cmd.GetId(), nil)

@@ -36,6 +36,8 @@ type conn struct {
 
 	mu      sync.Mutex
 	pending map[string]chan *pb.CommandResult // :: command → who waits
+
+	artifacts sync.Map // digests by the ID of the pending command that names them
 }
 
 func newConn(name string) *conn {
@@ -202,6 +204,9 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 	if s.cfg.Artifacts == nil {
 		return fault.ToGRPC(fault.New(fault.NotFound, "", "cannot find artifact %q: there are none", r.GetDigest()))
 	}
+	if err := s.authorizeArtifact(st.Context(), r.GetDigest()); err != nil {
+		return fault.ToGRPC(err)
+	}
 	body, err := s.cfg.Artifacts(st.Context(), r.GetDigest())
 	if err != nil {
 		return fault.ToGRPC(err)
@@ -222,4 +227,24 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 			return fault.ToGRPC(fmt.Errorf("cannot read artifact %q: %w", r.GetDigest(), err))
 		}
 	}
+}
+
+// authorizeArtifact checks pending commands first, because a host prepares a revision before its
+// slots are recorded.
+func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
+	if s.cfg.AuthorizeArtifact == nil {
+		return nil
+	}
+	host, err := s.cfg.PeerName(ctx)
+	if err != nil {
+		return fault.Wrap(fault.Unauthenticated, "", err)
+	}
+	if c := s.connOf(host); c != nil {
+		for _, pending := range c.artifacts.Range {
+			if pending == digest {
+				return nil
+			}
+		}
+	}
+	return s.cfg.AuthorizeArtifact(ctx, host, digest)
 }

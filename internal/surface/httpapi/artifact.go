@@ -7,6 +7,7 @@ import (
 	"errors"
 	"hash"
 	"io"
+	"slices"
 
 	"connectrpc.com/connect"
 
@@ -128,4 +129,22 @@ func (u *upload) end() error {
 		return fault.New(fault.Invalid, hint, "the bytes that came have the digest %s, not %s", got, u.digest)
 	}
 	return io.EOF
+}
+
+// AuthorizeArtifact returns nil if the host has a slot of a revision that uses the artifact.
+func (a *API) AuthorizeArtifact(ctx context.Context, host, digest string) error {
+	if err := service.CheckDigest(digest); err != nil {
+		return err
+	}
+	revisions, _, err := list[service.Revision](ctx, a.Store, service.KindRevision, nil)
+	if err != nil {
+		return err
+	}
+	onHost := func(s service.Slot) bool { return s.Host == host }
+	for _, r := range revisions {
+		if r.Template.Artifact == digest && slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), onHost) {
+			return nil
+		}
+	}
+	return fault.New(fault.Forbidden, "", "host %s has no assignment that uses artifact %s", host, digest)
 }

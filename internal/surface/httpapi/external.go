@@ -4,10 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/url"
 	"slices"
-	"strconv"
+	"strings"
 
 	"connectrpc.com/connect"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 )
 
 // mostEndpoints of one external service.
@@ -105,18 +105,10 @@ func checkEndpoint(address string) error {
 	if u, err := url.Parse(address); err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" {
 		return nil
 	}
-	if hostPort(address) {
+	if validate.Address(strings.ToLower(address)) == nil {
 		return nil
 	}
 	return fault.New(fault.Invalid, "say HOST:PORT, or a URL with http or https", "%q is no endpoint", address)
-}
-
-// hostPort reports whether an address is a host and the number of a port.
-func hostPort(address string) bool {
-	host, port, err := net.SplitHostPort(address)
-	n, perr := strconv.ParseUint(port, 10, 16)
-	u, uerr := url.Parse("http://" + address)
-	return err == nil && perr == nil && host != "" && n > 0 && uerr == nil && u.Host == address
 }
 
 // known refuses a service of which neither a document nor an instance is known.

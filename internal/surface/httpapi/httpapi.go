@@ -10,6 +10,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"strings"
 	"sync"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -95,6 +97,11 @@ type Config struct {
 	Runtime Runtime
 	// Registry takes registrations; nil takes none.
 	Registry Registry
+	// AllowLoopback lets workloads register loopback addresses, which operators always may. Set it
+	// only if the API is unreachable from other machines.
+	AllowLoopback bool
+	// IsOwnAddress reports whether this process listens on an address. It may be nil.
+	IsOwnAddress func(netip.AddrPort) bool
 	// NewID gives identities that are never given twice: instant plus random.
 	NewID func() string
 	// Rand is where the secrets of tokens come from.
@@ -165,11 +172,24 @@ func principal(ctx context.Context) string { return identity.PeerFromContext(ctx
 // cut bounds what a person wrote; a character is left out whole.
 func cut(text string, most int) string { return strings.ToValidUTF8(text[:min(len(text), most)], "") }
 
-// faults gives every error its code on the wire.
+// validatedStream validates every received message.
+type validatedStream struct{ connect.StreamingHandlerConn }
+
+func (s validatedStream) Receive(m any) error {
+	if err := s.StreamingHandlerConn.Receive(m); err != nil {
+		return err
+	}
+	return validate.Request(m)
+}
+
+// faults validates requests and gives every error its code on the wire.
 type faults struct{ log *slog.Logger }
 
 func (f faults) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		if err := validate.Request(req.Any()); err != nil {
+			return nil, f.onWire(req.Spec().Procedure, err)
+		}
 		resp, err := next(ctx, req)
 		if err != nil {
 			return nil, f.onWire(req.Spec().Procedure, err)
@@ -180,7 +200,7 @@ func (f faults) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 
 func (f faults) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		if err := next(ctx, conn); err != nil {
+		if err := next(ctx, validatedStream{conn}); err != nil {
 			return f.onWire(conn.Spec().Procedure, err)
 		}
 		return nil

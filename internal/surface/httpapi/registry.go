@@ -4,11 +4,16 @@ import (
 	"context"
 	"crypto/subtle"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
+	"net/netip"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 	"github.com/fairlead-platform/fairlead/internal/wire"
 )
 
@@ -62,8 +68,8 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 	if err := service.CheckServiceName(r.Service); err != nil {
 		return nil, err
 	}
-	if !hostPort(r.Address) {
-		return nil, fault.New(fault.Invalid, "say HOST:PORT, as callers reach it", "%q is no address", r.Address)
+	if err := a.checkTarget(who, r.Address); err != nil {
+		return nil, fault.Wrap(fault.Invalid, "use the HOST:PORT at which clients reach the instance", err)
 	}
 	if err := a.undeclared(ctx, r.Service); err != nil {
 		return nil, err
@@ -75,11 +81,15 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 		return a.challenge(r)
 	}
 	c, err := a.shown(m.GetChallenge(), r)
-	if err == nil {
-		err = a.fetch(ctx, m.GetChallenge(), c)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if err := a.fetch(ctx, who, m.GetChallenge(), c); err != nil {
+		// Returning the cause would let a workload scan ports from control's network.
+		a.Log.Info("registration challenge failed", "address", r.Address, "by", r.By, "error", err)
+		return nil, fault.New(fault.Invalid,
+			"serve the challenge content at its path and register again; control's log has the cause",
+			"cannot verify ownership of address %s", r.Address)
 	}
 	id, err := a.Registry.Register(ctx, r)
 	if err != nil {
@@ -143,32 +153,56 @@ func (a *API) shown(token string, r discovery.Registration) (challenge, error) {
 	return c, nil
 }
 
-// fetch asks the address for what it is to show.
-func (a *API) fetch(ctx context.Context, token string, c challenge) error {
+// checkTarget rejects addresses that control must not dial on the registrant's behalf.
+func (a *API) checkTarget(registrant identity.ID, address string) error {
+	if err := validate.Address(address); err != nil {
+		return err
+	}
+	if host, port, _ := strings.Cut(address, ":"); strings.HasSuffix("."+host, ".localhost") {
+		address = "127.0.0.1:" + port
+	}
+	target, _ := netip.ParseAddrPort(address)
+	switch ip := target.Addr(); {
+	case !target.IsValid():
+		return nil // a DNS name; fetch checks the addresses that it resolves to
+	case ip.IsLoopback() && !a.AllowLoopback && registrant.Role != identity.Operator:
+		return errors.New("only an operator may register a loopback address")
+	case !ip.IsLoopback() && !ip.IsGlobalUnicast():
+		return fmt.Errorf("%s is not a routable unicast address", ip)
+	case a.IsOwnAddress != nil && a.IsOwnAddress(target):
+		return fmt.Errorf("%s belongs to the control plane", address)
+	}
+	return nil
+}
+
+// fetch verifies that the address serves the challenge content.
+func (a *API) fetch(ctx context.Context, registrant identity.ID, token string, c challenge) error {
 	ctx, cancel := context.WithTimeout(ctx, challengeWait)
 	defer cancel()
-	failed := func(why string) error {
-		return fault.New(fault.Invalid, "have the address answer GET "+challengePath+token+" with the content that was given, and register anew", "address %s does not show that it is yours: %s", c.of.Address, why)
-	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.of.Address+challengePath+token, nil)
 	if err != nil {
-		return failed(err.Error())
+		return err
 	}
 	req.Header.Set("User-Agent", "fairlead-registry")
-	once := &http.Transport{DisableKeepAlives: true, Proxy: nil}
-	resp, err := once.RoundTrip(req) // a redirection is no answer
+	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
+		return a.checkTarget(registrant, resolved)
+	}}
+	once := &http.Transport{
+		DisableKeepAlives: true, DialContext: dialer.DialContext, MaxResponseHeaderBytes: 16 << 10,
+	}
+	resp, err := once.RoundTrip(req) // redirects are not followed
 	if err != nil {
-		return failed("it does not answer")
+		return err
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
 	switch {
 	case err != nil:
-		return failed("its answer ends in the middle")
+		return err
 	case resp.StatusCode != http.StatusOK:
-		return failed("it answers " + resp.Status)
+		return fmt.Errorf("unexpected status %d", resp.StatusCode)
 	case subtle.ConstantTimeCompare(trimmed(body), []byte(c.content)) != 1:
-		return failed("it answers with something else")
+		return errors.New("the response does not match the challenge")
 	}
 	return nil
 }

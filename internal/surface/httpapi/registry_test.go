@@ -2,8 +2,10 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -259,8 +261,43 @@ func TestWhoAsksForManyChallengesTakesNobodyElses(t *testing.T) {
 		if n := len(w.api.challenges.open); n != mostChallenges {
 			t.Errorf("%d are open", n)
 		}
-		if _, err := ask("quiet", first.GetChallenge()); err == nil || !strings.Contains(err.Error(), "does not show that it is yours") {
+		if _, err := ask("quiet", first.GetChallenge()); err == nil || !strings.Contains(err.Error(), "cannot verify ownership") {
 			t.Errorf("the first challenge is not asked for: %v", err)
+		}
+	})
+}
+
+func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *world) {
+		w.api.Registry = &leases{}
+		server := httptest.NewServer(http.NotFoundHandler())
+		defer server.Close()
+		caller := identity.ID{Role: identity.Caller, Name: "m"}
+		ctx := identity.ContextWithPeer(w.ctx, identity.Peer{ID: caller})
+		address := server.Listener.Addr().String()
+		register := func() (challenged bool, err error) {
+			req := connect.NewRequest(&fairleadv1.RegisterRequest{Service: "m", Address: address})
+			resp, err := w.api.Register(ctx, req)
+			if err != nil {
+				return false, err
+			}
+			req.Msg.Challenge = resp.Msg.GetChallenge()
+			_, err = w.api.Register(ctx, req)
+			return true, err
+		}
+		if challenged, err := register(); challenged || fault.CodeOf(err) != fault.Invalid {
+			t.Errorf("loopback on a networked control: challenged = %v, %v", challenged, err)
+		}
+		var dialErr *net.OpError
+		byName := discovery.Registration{Address: strings.Replace(address, "127.0.0.1", "localhost", 1)}
+		if err := w.api.fetch(ctx, caller, "token", challenge{of: byName}); !errors.As(err, &dialErr) {
+			t.Errorf("a name that resolves to loopback was dialled: %v", err)
+		}
+		w.api.AllowLoopback = true
+		challenged, open := register()
+		server.Close()
+		if _, closed := register(); !challenged || open == nil || fmt.Sprint(open) != fmt.Sprint(closed) {
+			t.Errorf("open port: %v; closed port: %v", open, closed)
 		}
 	})
 }

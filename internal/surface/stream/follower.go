@@ -207,6 +207,8 @@ func (f *follower) over(readErr error) error {
 	switch {
 	case f.refusal != nil:
 		return status.Error(codes.Aborted, f.refusal.GetReason())
+	case status.Code(readErr) == codes.InvalidArgument:
+		return readErr
 	case errors.Is(readErr, io.EOF):
 		return nil
 	default:

@@ -15,6 +15,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/budget"
+	"github.com/fairlead-platform/fairlead/internal/validate"
 	"github.com/fairlead-platform/fairlead/internal/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -410,6 +411,8 @@ func (s *Server) mayLocked(sub *subscriber, service string) *pb.RefusedRoute {
 	switch {
 	case service == "":
 		return &pb.RefusedRoute{Reason: "it has no name"}
+	case validate.Identifier(service) != nil:
+		return &pb.RefusedRoute{Reason: "the service name is too long or not printable"}
 	case sub.holds[service] == nil && len(sub.holds) >= MostServices && (!sub.relays() || len(sub.holds) >= mostOfARelay):
 		return full("a subscriber holds at most 2,000 services")
 	}
