@@ -36,7 +36,7 @@ var rpcAccess = []struct {
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetExternal ListExternals GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill EndDrill
-		IssueCaller RevokeIdentity ListIdentities`},
+		IssueCaller RevokeIdentity ListIdentities RetryService`},
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"length": "-1s"}`},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},

@@ -275,7 +275,7 @@ func TestAGatewaysPollSocketIsForHostsOnly(t *testing.T) {
 func servePoll(t *testing.T, k *Keystore, g Guard) string {
 	t.Helper()
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(ServerOptions{Refused: g.Refused})),
+	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(ServerOptions{Revoked: g.Revoked})),
 		grpc.StreamInterceptor(g.Stream), grpc.UnknownServiceHandler(echoStream))
 	ended := make(chan error, 1)
 	go func() { ended <- srv.Serve(ln) }()

@@ -239,6 +239,7 @@ func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *test
 
 func TestWhoAsksForManyChallengesTakesNobodyElses(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
+		w.api.AllowLoopback = true
 		w.api.Registry = &leases{}
 		ask := func(name, challenge string) (*fairleadv1.RegisterResponse, error) {
 			id := identity.ID{TrustDomain: "fairlead", Role: identity.Caller, Name: name}
