@@ -130,23 +130,15 @@ func BenchmarkOffer(b *testing.B) {
 // The pass's time is for BenchmarkPass; a busy machine shows no more than how it grows.
 func TestAPassOverUnchangedServicesTakesNoWorkAndGrowsNoFasterThanTheirNumber(t *testing.T) {
 	few, many := steadyTerm(t, 100), steadyTerm(t, 1000)
-	passes := func(n int, of *term) time.Duration {
-		began := time.Now()
-		for range n {
-			of.pass(t.Context(), of.everything())
-		}
-		return time.Since(began)
+	// Allocations stand in for work, because they do not depend on machine speed.
+	allocs := func(of *term) float64 {
+		return testing.AllocsPerRun(3, func() { of.pass(t.Context(), of.everything()) })
 	}
-	// Both times are about as long, so that a busy machine interrupts the one as
-	// often as the other.
-	least := [2]time.Duration{time.Hour, time.Hour}
-	for range 10 {
-		least[0], least[1] = min(least[0], passes(10, few)), min(least[1], passes(1, many))
-	}
+	small, large := allocs(few), allocs(many)
 	if len(many.workers) != 0 || len(many.needs) != 0 {
 		t.Errorf("%d services have work, %d need an operator", len(many.workers), len(many.needs))
 	}
-	if least[1] > 5*least[0] {
-		t.Errorf("ten passes over 100 services take %s, one over 1,000 %s", least[0], least[1])
+	if large > 12*small {
+		t.Errorf("a pass allocates %.0f times for 100 services and %.0f times for 1,000", small, large)
 	}
 }

@@ -1,0 +1,52 @@
+//go:build slow
+
+package gateway_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"testing"
+)
+
+func TestAGibibyteBothWaysTakesConstantMemory(t *testing.T) {
+	for _, chunked := range []bool{false, true} {
+		size := int64(1 << 30)
+		if chunked {
+			size >>= 2 // as far as memory goes it shows as much, sooner
+		}
+		t.Run(fmt.Sprintf("chunked=%v", chunked), func(t *testing.T) {
+			r := newRig(t)
+			r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+				if q.Method == "PUT" {
+					n, err := io.Copy(io.Discard, q.Body)
+					fmt.Fprintf(w, "%d %v", n, err)
+					return
+				}
+				if !chunked {
+					w.Header().Set("Content-Length", fmt.Sprint(size))
+				}
+				io.Copy(w, io.LimitReader(anything{}, size))
+			}))
+			peak := peakHeap()
+			q := r.request("PUT", "hello.localhost", "/", io.LimitReader(anything{}, size))
+			if !chunked {
+				q.ContentLength = size
+			}
+			if _, body := r.do(q); body != fmt.Sprintf("%d <nil>", size) {
+				t.Errorf("the instance got %s", body)
+			}
+			resp, err := r.client.Do(r.request("GET", "hello.localhost", "/", nil))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer resp.Body.Close()
+			if n, err := io.Copy(io.Discard, resp.Body); n != size || err != nil {
+				t.Errorf("the caller got %d bytes, %v", n, err)
+			}
+			if p := peak(); p > 16<<20 {
+				t.Errorf("the heap grew by %d MiB", p>>20)
+			}
+		})
+	}
+}
