@@ -120,7 +120,7 @@ func (r *Resolver) notRenewed(err error) { r.views.note("the identity is not ren
 // by what is held; outcomes are reported no more.
 //
 // Call Close before the process exits. Otherwise planned stops of the subscribed services wait
-// 15 seconds or more for this client to reconnect.
+// 15 seconds or more for this client to reconnect. Close waits up to 3 seconds for the server.
 func (r *Resolver) Close() error {
 	r.cancel()
 	r.running.Wait()

@@ -29,7 +29,7 @@ func features() []string {
 const longestBeat = time.Minute
 
 // closeTimeout limits how long shutdown waits for the server to confirm the end of the stream.
-const closeTimeout = 500 * time.Millisecond
+const closeTimeout = 3 * time.Second
 
 // viewSession is one stream to one control. Two goroutines share it: one
 // receives and obeys, the other sends.

@@ -53,6 +53,18 @@ func (r *region) restartRelay(t *testing.T) {
 	synctest.Wait()
 }
 
+// crashClient subscribes at a server and drops the connection without closing the stream.
+func (r *region) crashClient(t *testing.T, address string) {
+	conn, err := grpc.NewClient("passthrough:///"+address, r.net.dial("caller", "x")...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	streamingOn(t.Context(), t, conn, "x", nil).holding(published(first, "a", 1, 2))
+	time.Sleep(time.Second)
+	conn.Close()
+	time.Sleep(time.Second)
+}
+
 func (r *region) stale(e view.Epoch, counter uint64) int {
 	return len(slices.DeleteFunc(slices.Clone(r.clients), func(c *caller) bool { return c.holds("a", e, counter) }))
 }
@@ -134,14 +146,7 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 	for relays, address := range []string{"control", "relay-0"} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 0, relays, 1)
-			conn, err := grpc.NewClient("passthrough:///"+address, r.net.dial("caller", "x")...)
-			if err != nil {
-				t.Fatal(err)
-			}
-			streamingOn(t.Context(), t, conn, "x", nil).holding(published(first, "a", 1, 2))
-			time.Sleep(time.Second)
-			conn.Close()
-			time.Sleep(time.Second)
+			r.crashClient(t, address)
 			r.control.Publish(published(first, "a", 2, 1), view.Withdraws)
 			for _, want := range []int{1, 0} {
 				time.Sleep(10 * time.Second)
@@ -155,4 +160,17 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRegion(t, 15, 2, 60)
+		r.relays[0].stop()
+		r.withdraw(t, first)
+		r.control.Missed() // called by every discovery tick
+		r.crashClient(t, "control")
+		if report, _ := r.control.Propagation("a"); report.Disconnected != 1 || report.ExpectedWithin > 30*time.Second {
+			t.Errorf("%d clients are awaited for %s, want 1 for at most 30s", report.Disconnected, report.ExpectedWithin)
+		}
+	})
 }

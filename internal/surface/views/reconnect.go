@@ -3,6 +3,7 @@ package views
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/admission"
@@ -55,21 +56,26 @@ func (s *Server) inheritLocked(counts map[string]int) {
 	}
 }
 
-// joinWaveLocked queues n disconnected subscribers for readmission. The estimate assumes that one
-// relay is down, and adds half for subscribers that spread unevenly over the others.
+// readmissionTime estimates how long n subscribers take to be admitted. It assumes that one relay
+// is down, and adds half for subscribers that spread unevenly over the others.
+func (d Doors) readmissionTime(n int) time.Duration {
+	return admission.TimeToAdmit(n, d.Share*max(1, len(d.Relays)-1)) * 3 / 2
+}
+
+// joinWaveLocked queues n disconnected subscribers for readmission.
 func (s *Server) joinWaveLocked(n int) *wave {
 	if now := s.now(); s.wave == nil || s.wave.admitted < now {
 		s.wave = &wave{admitted: now}
 	}
-	w, rate := s.wave, s.doors.Share*max(1, len(s.doors.Relays)-1)
-	w.admitted = min(w.admitted+admission.TimeToAdmit(n, rate)*3/2, s.now()+routing.MaxExtension)
+	w := s.wave
+	w.admitted = min(w.admitted+s.doors.readmissionTime(n), s.now()+routing.MaxExtension)
 	w.slack = max(w.slack, routing.Grace+s.doors.spread())
 	return w
 }
 
 // expireLocked stops counting sessions that have missed their deadline.
 func (s *Server) expireLocked() {
-	now := s.now()
+	now, absent := s.now(), 0
 	for name, x := range s.sessions {
 		for owes, n := range x.expire(now) {
 			if t := s.topics[name]; t != nil {
@@ -79,6 +85,11 @@ func (s *Server) expireLocked() {
 		if len(x.connections)+x.absent() == 0 {
 			delete(s.sessions, name)
 		}
+		absent += x.absent()
+	}
+	// If the wave returned faster than estimated, later sessions queue only behind what is left.
+	if admitted := now + s.doors.readmissionTime(absent); s.wave != nil && admitted < s.wave.admitted {
+		s.wave = &wave{admitted: admitted}
 	}
 }
 
