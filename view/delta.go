@@ -70,7 +70,8 @@ func (t *Table) Delta(base Version, known bool) Delta {
 	}
 	d := t.to(base)
 	for _, r := range t.Routes() {
-		if r.Sequence > base.Counter {
+		// Revocations change without a new sequence.
+		if r.Sequence > base.Counter || len(r.Revoked) > 0 {
 			d.Changed = append(d.Changed, r)
 		}
 	}

@@ -18,6 +18,8 @@ type Route struct {
 	// has no traffic (answered 503).
 	Splits []Split `json:"splits,omitempty"`
 	Limits Limits  `json:"limits"`
+	// Revoked lists the slots of the routed revisions that must no longer receive requests.
+	Revoked []SlotRange `json:"revoked,omitempty"`
 }
 
 // Split sends a share of a service's requests to a request group.

@@ -65,6 +65,10 @@ func (c *Control) AdmitHost(ctx context.Context, h service.Host, kept view.Epoch
 	if err := t.heed(ctx, "host "+h.Name, kept); err != nil {
 		return view.Epoch{}, err
 	}
+	if err := t.checkAddress(t.mirror.host(h.Name).Value, h); err != nil {
+		return view.Epoch{}, err
+	}
+	h.IPConfirmed = false
 	for {
 		old := t.mirror.host(h.Name)
 		h.Draining = old.Value.Draining

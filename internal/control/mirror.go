@@ -18,11 +18,12 @@ type mirror struct {
 
 	mu       sync.Mutex
 	sequence uint64
-	// routesAt is the sequence of the last commit that touched any routes record.
+	// routesAt is the sequence of the last commit that changed a routes record or revoked a slot.
 	routesAt uint64
 	loadedAt uint64                                  // sequence of the last load
 	kindAt   map[string]uint64                       // sequence of the last commit to each kind
 	services map[string]*service.Snapshot            // :: service name → snapshot; replaced, never edited
+	revoked  map[string][]view.SlotRange             // by service; part of the route table
 	gateways map[string]service.Doc[service.Gateway] // :: gateway name → member
 	hosts    map[string]service.Doc[service.Host]    // :: host name → member
 	claims   map[string]string                       // :: host name claimed → service name
@@ -37,6 +38,7 @@ func newMirror(digestKey string) *mirror {
 	return &mirror{
 		digestKey: digestKey,
 		kindAt:    map[string]uint64{},
+		revoked:   map[string][]view.SlotRange{},
 		services:  map[string]*service.Snapshot{},
 		gateways:  map[string]service.Doc[service.Gateway]{},
 		hosts:     map[string]service.Doc[service.Host]{},
@@ -66,6 +68,8 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	}
 	m.sequence, m.loadedAt = sequence, sequence
 	clear(m.kindAt)
+	clear(m.revoked)
+	m.updateRevokedLocked(e.edited)
 	m.routesLocked(sequence)
 	m.doneLocked(e)
 }
@@ -89,6 +93,10 @@ func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 		}
 	}
 	m.sequence = c.Sequence
+	if hosts { // a host may have been retired
+		routes = m.updateRevokedLocked(m.services) || routes
+	}
+	routes = m.updateRevokedLocked(e.edited) || routes
 	if routes {
 		m.routesLocked(c.Sequence)
 	}
@@ -257,6 +265,7 @@ func (m *mirror) fold() ([]view.Route, uint64) {
 	out := make([]view.Route, 0, len(m.services))
 	for _, s := range m.services {
 		if r, ok := publishedRoute(s); ok {
+			r.Revoked = m.revoked[s.Service]
 			out = append(out, r)
 		}
 	}

@@ -45,6 +45,9 @@ func (j *job) place(ctx context.Context, r *saga.Run) error {
 		if err != nil {
 			return j.cannotPlace(ctx, r, err)
 		}
+		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
+			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
+		}
 		before := len(rev.Value.LeaveGone(w).Staying(w))
 		added += max(n-before, 0)
 		left += max(before-n, 0) + len(rev.Value.OnDraining(w))
@@ -132,7 +135,9 @@ func (j *job) recordMet(ctx context.Context, r *saga.Run) error {
 	s, w := j.snapshot(), j.world()
 	n := s.Stands().Instances
 	for _, rev := range s.Serving() {
-		if shed := rev.Value.Shed(n, w); len(shed.Leaving) != len(rev.Value.Leaving) {
+		shed := rev.Value.Shed(n, w)
+		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement) > 0 {
+			shed.AwaitingReplacement = nil
 			r.Stage(putRevision(service.Doc[service.Revision]{Value: shed, Version: rev.Version}))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -32,7 +33,12 @@ import (
 
 // assemble joins the leader, its ports to the world, and the API over them.
 func (c *controlRole) assemble() {
+	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_control_rejected_reports_total", Help: "Instance reports that did not match an assignment, by host.",
+	}, []string{"host"})
+	c.p.ops.Registry().MustRegister(rejected)
 	c.hosts = attach.New(attach.Config{
+		Signer: c.authority, Rejected: func(host string) { rejected.WithLabelValues(host).Inc() },
 		PeerName: peerName, Logger: c.p.log.With("part", "attach"), Artifacts: c.artifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return httpapi.Coded(c.api.AuthorizeArtifact(ctx, host, digest))

@@ -81,7 +81,8 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 			grpc.ChainStreamInterceptor(guard.Stream, validate.Stream),
 		},
-		PeerName: peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drain, BodyTimeout: cfg.bodyTimeout, Stopping: cfg.stopping, Watch: p.ops.Watch,
+		VerifyAssignment: g.keys.VerifyAssignment,
+		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drain, BodyTimeout: cfg.bodyTimeout, Stopping: cfg.stopping, Watch: p.ops.Watch,
 	})
 	if err != nil {
 		return nil, fault.Wrap(fault.Invalid, "", err)

@@ -50,8 +50,11 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	h.host, err = host.New(host.Config{
 		Name: cfg.name, Zone: cfg.zone, Dir: folder, Control: cfg.controls, DialControl: append(toControl(h.keys, cfg.controls), control.option()),
 		Identities: host.Issuing{Issue: issuer(h.keys, cfg.controls), Bundle: h.keys.Bundle}, Plane: cfg.controls,
-		DialGateway: func(string) []grpc.DialOption { return dialOptions(h.keys, identity.Gateway) },
-		Library:     "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: cfg.advertise, KeepInstances: cfg.keep, Leave: cfg.leave, Logger: p.log,
+		DialGateway: func(name string) []grpc.DialOption {
+			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
+			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
+		},
+		Library: "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: cfg.advertise, KeepInstances: cfg.keep, Leave: cfg.leave, Logger: p.log,
 	})
 	if err != nil {
 		return nil, err

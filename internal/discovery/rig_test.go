@@ -113,6 +113,8 @@ var epochKey = store.Key{Kind: service.KindLeader, Name: "epoch"}
 
 // lead is bound to its epoch by the store.
 type lead struct {
+	revoked []view.SlotRange // guarded by mu
+
 	store   store.Store
 	number  uint64
 	version uint64
@@ -166,7 +168,7 @@ func (l *lead) Routes() ([]view.Route, uint64) {
 	if l.deleted {
 		return nil, 2
 	}
-	return []view.Route{{Service: "s", Splits: []view.Split{{Revision: "s-00001", Percent: 100, Group: "s-00001", Allowed: []string{"s-00001"}}}}}, 1
+	return []view.Route{{Service: "s", Revoked: l.revoked, Splits: []view.Split{{Revision: "s-00001", Percent: 100, Group: "s-00001", Allowed: []string{"s-00001"}}}}}, uint64(1 + len(l.revoked))
 }
 
 func (l *lead) RoutesChanged() <-chan struct{} { return nil }

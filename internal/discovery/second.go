@@ -3,6 +3,7 @@ package discovery
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/evaluate"
@@ -87,11 +88,12 @@ func (t *term) routes() {
 		if routed[r.Service] = true; !t.known[r.Service] {
 			t.contract(r.Service)
 		}
-		if was, is := t.routed[r.Service]; is && service.SamePlan(was, r) {
+		if was, is := t.routed[r.Service]; is && service.SamePlan(was, r) && slices.Equal(was.Revoked, r.Revoked) {
 			continue
 		}
 		t.routed[r.Service], t.turning[r.Service] = r, true
 		t.eval.SetRoute(r)
+		t.applyRevocations(r)
 	}
 	maps.DeleteFunc(t.routed, func(name string, _ view.Route) bool { return !routed[name] })
 	t.forgetServices()

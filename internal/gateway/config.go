@@ -59,6 +59,9 @@ type Config struct {
 	// PeerName says which host is at the other end of a poll stream; nil means
 	// that whoever dials is believed.
 	PeerName func(ctx context.Context) (string, error)
+	// VerifyAssignment checks the signature of an offer's assignment token and returns its payload.
+	// If it is nil, offers need no token.
+	VerifyAssignment func(token string) ([]byte, error)
 	// Logger; nil discards.
 	Logger *slog.Logger
 	// AccessLog gets one line per request; nil means none.

@@ -10,6 +10,7 @@ func (g *Gateway) EvictHost(name string) {
 	if box := h.box.Swap(nil); box != nil {
 		close(box.replaced)
 	}
+	clear(h.instances)
 	for _, id := range g.room.instancesOf(h, nil) {
 		g.room.gone(h, id)
 	}

@@ -16,8 +16,10 @@ type host struct {
 	name string
 	box  atomic.Pointer[outbox] // of the present stream; nil while there is none
 
-	mu      sync.Mutex
-	offered map[string]bool // :: instance → offered on the present stream
+	mu              sync.Mutex
+	offered         map[string]bool // :: instance → offered on the present stream
+	instances       map[string]bool // IDs of the host's members, from any stream
+	rejectionLogged bool            // on the current stream
 }
 
 // tell passes a command on to the host. Without a stream it is dropped: the
@@ -47,7 +49,7 @@ func (rm *room) host(name string) *host {
 	defer rm.mu.Unlock()
 	h := rm.hosts[name]
 	if h == nil {
-		h = &host{name: name}
+		h = &host{name: name, instances: map[string]bool{}}
 		rm.hosts[name] = h
 	}
 	return h
@@ -62,7 +64,7 @@ func (rm *room) attach(name string, welcome *pb.PollWelcome) (*host, *outbox) {
 	defer h.mu.Unlock()
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
-	h.offered = map[string]bool{}
+	h.offered, h.rejectionLogged = map[string]bool{}, false
 	old := h.box.Swap(box)
 	if old != nil {
 		close(old.replaced)
@@ -136,10 +138,13 @@ func (rm *room) offer(h *host, o *pb.InstanceOffer) error {
 	}
 	m.shard.mu.Lock()
 	defer m.shard.mu.Unlock()
-	in, cs := m.shard.q.Offer(o.GetInstance(), o.GetRevision(), o.GetMinted(), int(o.GetGrant()))
 	if m.inst == nil {
-		m.inst, in.Owner = in, m
+		m.inst = &lease.Instance{
+			ID: o.GetInstance(), Revision: o.GetRevision(), Minted: o.GetMinted(), Slot: o.GetSlot(), Owner: m,
+		}
+		m.shard.q.Register(m.inst)
 	}
+	_, cs := m.shard.q.Offer(o.GetInstance(), o.GetRevision(), o.GetMinted(), int(o.GetGrant()))
 	m.shard.obey(cs, nil)
 	return nil
 }

@@ -20,6 +20,8 @@ type metrics struct {
 	nowhere    *meter
 	calls      calls
 
+	rejectedOffers *prometheus.CounterVec
+
 	mu     sync.Mutex
 	meters map[string]*meter // :: service → meter
 }
@@ -50,6 +52,9 @@ func newMetrics() *metrics {
 		unanswered: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_gateway_unanswered_total", Help: "Requests whose callers gave up on an instance that sent nobody a byte meanwhile.",
 		}),
+		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "fairlead_gateway_rejected_offers_total", Help: "Instance offers that did not match an assignment, by host.",
+		}, []string{"host"}),
 		meters: map[string]*meter{},
 	}
 	m.nowhere = m.of("")
@@ -147,7 +152,7 @@ func (g *gauges) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) register(r prometheus.Registerer, rm *room) error {
-	for _, c := range []prometheus.Collector{m.requests, m.latency, m.resends, m.dropped, m.aside, m.unanswered, newGauges(rm)} {
+	for _, c := range []prometheus.Collector{m.requests, m.latency, m.resends, m.dropped, m.aside, m.unanswered, m.rejectedOffers, newGauges(rm)} {
 		if err := r.Register(c); err != nil {
 			return err
 		}

@@ -74,7 +74,7 @@ func (o *outbox) take() []*pb.PollResponse {
 	}
 	for id, n := range o.refused {
 		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Refused{
-			Refused: &pb.Refused{Instance: id, Credits: n, Reason: "connection refused"},
+			Refused: &pb.Refused{Instance: id, Credits: n, Reason: "connection refused or offer rejected"},
 		}})
 	}
 	for id, n := range o.returned {

@@ -109,10 +109,7 @@ func (p *pollServer) handle(h *host, box *outbox, m *pb.PollRequest) bool {
 	rm := p.g.room
 	switch m := m.GetMessage().(type) {
 	case *pb.PollRequest_Offer:
-		h.offered[m.Offer.GetInstance()] = true
-		if err := rm.offer(h, m.Offer); err != nil {
-			p.g.log.Error("offer not taken", "error", err)
-		}
+		p.acceptOffer(h, box, m.Offer)
 	case *pb.PollRequest_Terminating:
 		rm.withdraw(h, m.Terminating.GetInstance())
 	case *pb.PollRequest_Gone:
@@ -132,6 +129,7 @@ func (p *pollServer) handle(h *host, box *outbox, m *pb.PollRequest) bool {
 // when nothing is left.
 func (p *pollServer) end(h *host, id string) {
 	delete(h.offered, id)
+	delete(h.instances, id)
 	done := p.g.room.gone(h, id)
 	p.g.closing.Go(func() {
 		<-done

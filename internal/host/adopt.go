@@ -74,6 +74,7 @@ func (h *Host) adoptLocked(r record) (lost *instance) {
 	if s := h.slots[in.slot()]; r.Boot == h.boot && r.Pid != 0 && s != nil {
 		if held, err := hold(r.Pid, r.Start); err == nil {
 			in.leader = held
+			h.renewTokenLocked(in, s.rec.Assignment)
 			h.instances[r.ID] = in
 			s.instances = append(s.instances, in)
 			if r.Offered {

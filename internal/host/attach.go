@@ -86,6 +86,7 @@ func (h *Host) greet(stream controlStream) error {
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: h.cfg.Name, Zone: h.cfg.Zone, Session: h.session, Epoch: wire.EpochProto(h.kept()),
 		RunsAsRoot: isRoot(), Library: h.cfg.Library, Leaving: isClosed(h.departure.leaves), Room: h.room(),
+		Ip: h.cfg.Advertise.String(),
 	}}})
 	if err != nil && !isEOF(err) {
 		return fmt.Errorf("cannot greet control: %w", err)

@@ -85,6 +85,7 @@ func assignmentOf(a *pb.AssignCommand) service.Assignment {
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), Minted: a.GetMinted(), Group: a.GetGroup(),
 		Template: wire.Template(a.GetTemplate()), Round: a.GetRound(), Dwell: a.GetDwell().AsDuration(),
+		Token: a.GetAssignmentToken(),
 	}
 }
 
@@ -134,6 +135,9 @@ func (h *Host) assign(a service.Assignment) error {
 	}
 	next.Restarts = min(next.Restarts, s.rec.Restarts)
 	s.rec = next
+	for _, in := range s.instances {
+		h.renewTokenLocked(in, next.Assignment)
+	}
 	s.stir()
 	return nil
 }
@@ -150,6 +154,11 @@ func (h *Host) nextRecord(a service.Assignment) (next slotRecord, stands bool, e
 	next = slotRecord{Assignment: a}
 	s := h.slots[a.Slot]
 	if s == nil || s.rec.Stop != nil || !sameLife(a, s.rec.Assignment) {
+		return next, false, nil
+	}
+	if a.Round < s.rec.Assignment.Round && a.Token != s.rec.Assignment.Token {
+		next = s.rec
+		next.Assignment.Token = a.Token
 		return next, false, nil
 	}
 	if a.Round < s.rec.Assignment.Round || equalAssignments(a, s.rec.Assignment) {

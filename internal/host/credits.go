@@ -249,6 +249,12 @@ func (l *ledger) vouch(instance string) []move {
 	return l.balance(instance, p)
 }
 
+// Bounds on a gateway's demand, which may name groups that have no instance on this host yet.
+const (
+	maxDemandGroups = 4096
+	maxGroupName    = 256
+)
+
 // demand notes a gateway's queue; zero waiting ends it.
 func (l *ledger) demand(gateway, group string, waiting int) []move {
 	g := l.gateways[gateway]
@@ -257,6 +263,9 @@ func (l *ledger) demand(gateway, group string, waiting int) []move {
 	}
 	if waiting <= 0 {
 		delete(g.waiting, group)
+		return nil
+	}
+	if len(group) > maxGroupName || g.waiting[group] == 0 && len(g.waiting) >= maxDemandGroups {
 		return nil
 	}
 	g.waiting[group] = waiting

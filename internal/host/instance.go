@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -32,6 +33,8 @@ type instance struct {
 	poke    chan struct{}
 	gone    chan struct{} // closed when the process and its whole session have ended
 	halted  int           // looks in a row at which its process was stopped; the looker's own
+
+	renewedToken atomic.Pointer[string] // replaces the token in rec
 
 	// Under the host's mu:
 	state  service.InstanceState

@@ -42,6 +42,7 @@ func (h *Host) environment(r record, home, tmp string) map[string]string {
 		envMinted:   a.Minted,
 		envSlot:     a.Slot,
 		envRound:    strconv.Itoa(int(a.Round)),
+		envToken:    a.Token,
 		envInstance: r.ID,
 		envHost:     h.folder.marker,
 	})

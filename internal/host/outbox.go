@@ -113,7 +113,7 @@ func (d *due) messages(id string) []*pb.PollRequest {
 		a := d.in.rec.Assignment
 		out = append(out, &pb.PollRequest{Message: &pb.PollRequest_Offer{Offer: &pb.InstanceOffer{
 			Instance: id, Service: a.Service, Revision: a.Revision, Minted: a.Minted, Group: a.Group,
-			Address: d.in.addr.String(), Grant: int32(d.grant),
+			Address: d.in.addr.String(), Grant: int32(d.grant), Slot: a.Slot, AssignmentToken: d.in.token(),
 		}}})
 	}
 	if d.terminate {

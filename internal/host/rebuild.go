@@ -135,6 +135,7 @@ func (h *Host) recordOf(id string, p proc, records map[string]record) (record, e
 	round, _ := strconv.ParseInt(env[envRound], 10, 32)
 	r.Assignment = service.Assignment{
 		Slot: env[envSlot], Service: env[envService], Revision: env[envRevision], Minted: env[envMinted], Group: env[envRevision], Round: int32(round),
+		Token: env[envToken],
 	}
 	a := &r.Assignment
 	if !safeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" || r.Port <= 0 || r.Port > 65535 {
@@ -182,7 +183,7 @@ func templateOf(pid int, env map[string]string, r record) service.Template {
 			t.Command = append(t.Command, strings.ReplaceAll(strings.ReplaceAll(arg, "$", "$$"), strconv.Itoa(r.Port), "$(PORT)"))
 		}
 	}
-	reserved := []string{envPort, envService, envRevision, envMinted, envSlot, envRound, envInstance, envHost, "HOME", "TMPDIR", "PATH", "LANG"}
+	reserved := []string{envPort, envService, envRevision, envMinted, envSlot, envRound, envToken, envInstance, envHost, "HOME", "TMPDIR", "PATH", "LANG"}
 	for k, v := range env {
 		if !slices.Contains(reserved, k) {
 			t.Env[k] = v

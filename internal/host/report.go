@@ -91,6 +91,7 @@ func reportOf(in *instance) *pb.InstanceReport {
 		Pid: int32(in.rec.Pid), Restarts: int32(in.rec.Restarts), Round: a.Round,
 		Detail: in.detail, ExitStatus: in.status, Adopted: in.adopted, HostError: in.hostError,
 	}
+	r.AssignmentToken = in.token()
 	r.Word = wire.WordProto(in.word)
 	if in.before != "" {
 		r.Before = service.EndText(in.before, in.linesBefore)

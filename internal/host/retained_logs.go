@@ -19,10 +19,15 @@ const (
 )
 
 // retainedLogs is a directory with the last output of instances of failed revisions. Files are
-// named INSTANCE_SERVICE_REVISION_UID; instance IDs sort by start time.
+// named INSTANCE_SERVICE_REVISION_UID; instance IDs sort by start time. INSTANCE.token holds the
+// assignment token, without which the control plane rejects the output.
 type retainedLogs string
 
 func (h *Host) retainedLogs() retainedLogs { return retainedLogs(h.folder.path("failed-logs")) }
+
+func (dir retainedLogs) tokenPath(instance string) string {
+	return filepath.Join(string(dir), instance+".token")
+}
 
 // add saves the end of an exited instance's log, which includes that of the process before it.
 func (dir retainedLogs) add(in *instance) error {
@@ -45,6 +50,9 @@ func (dir retainedLogs) add(in *instance) error {
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return err
 	}
+	if err := os.WriteFile(dir.tokenPath(in.rec.ID), []byte(in.token()), 0o600); err != nil {
+		return err
+	}
 	text = text[max(len(text)-maxRetainedBytes, 0):]
 	return errors.Join(os.WriteFile(filepath.Join(string(dir), name), text, 0o600), dir.prune())
 }
@@ -55,7 +63,8 @@ func (dir retainedLogs) list() ([]*instance, error) {
 	var out []*instance
 	for _, e := range entries {
 		if f := strings.Split(e.Name(), "_"); len(f) == 4 {
-			a := service.Assignment{Service: f[1], Revision: f[2], Minted: f[3]}
+			token, _ := os.ReadFile(dir.tokenPath(f[0])) // without it, the log must still be pruned
+			a := service.Assignment{Service: f[1], Revision: f[2], Minted: f[3], Token: string(token)}
 			out = append(out, &instance{
 				rec:     record{ID: f[0], Assignment: a},
 				journal: &journal{path: filepath.Join(string(dir), e.Name())},
@@ -71,7 +80,7 @@ func (dir retainedLogs) prune() error {
 	for _, in := range slices.Backward(all) {
 		name := in.rec.Assignment.Service
 		if total == maxRetainedPerHost || perService[name] == maxRetainedPerService {
-			err = errors.Join(err, in.journal.remove())
+			err = errors.Join(err, in.journal.remove(), ignoreMissing(os.Remove(dir.tokenPath(in.rec.ID))))
 			continue
 		}
 		total++

@@ -178,7 +178,10 @@ func (r *reader) begin(o *pb.LogOrder) ([]*pb.LogLine, error) {
 }
 
 func (r *reader) line(text []byte) *pb.LogLine {
-	return &pb.LogLine{Instance: r.in.rec.ID, Revision: r.in.rec.Assignment.Revision, Text: bytes.Clone(text)}
+	return &pb.LogLine{
+		Instance: r.in.rec.ID, Revision: r.in.rec.Assignment.Revision, Text: bytes.Clone(text),
+		AssignmentToken: r.in.token(),
+	}
 }
 
 // more reads whole lines; at the end of what is asked for also one without an end.

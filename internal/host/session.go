@@ -18,6 +18,7 @@ const (
 	envMinted   = "FAIRLEAD_MINTED"
 	envSlot     = "FAIRLEAD_SLOT"
 	envRound    = "FAIRLEAD_ROUND"
+	envToken    = "FAIRLEAD_ASSIGNMENT" // not a secret: it is valid only with the host's key
 	envPort     = "PORT"
 	envSelfURL  = "FAIRLEAD_SELF_URL"   // where the instance speaks for itself
 	envSelfKey  = "FAIRLEAD_SELF_TOKEN" // by which it is known there

@@ -33,6 +33,7 @@ func (h *Host) start(s *slot) {
 	defer h.mu.Unlock()
 	h.instances[r.ID] = in
 	s.instances = append(s.instances, in)
+	h.renewTokenLocked(in, s.rec.Assignment)
 	h.touchLocked(in)
 	if err != nil {
 		h.log.Error("cannot start an instance", "slot", s.id(), "error", err)

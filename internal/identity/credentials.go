@@ -17,6 +17,24 @@ func ClientCredentials(k *Keystore, expect ...Role) credentials.TransportCredent
 	return credentials.NewTLS(k.ClientTLS(expect...))
 }
 
+// NamedClientCredentials are like [ClientCredentials], and also require the peer's name.
+func NamedClientCredentials(k *Keystore, role Role, name string) credentials.TransportCredentials {
+	cfg := k.ClientTLS(role)
+	cfg.ClientSessionCache = nil // sessions are cached by IP address, which peers may share
+	verify := cfg.VerifyConnection
+	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
+		if err := verify(cs); err != nil {
+			return err
+		}
+		p, err := PeerOf(cs)
+		if err == nil && p.ID.Name != name {
+			return fmt.Errorf("%w: dialled %s %s and reached %s", ErrWrongRole, role, name, p.ID)
+		}
+		return err
+	}
+	return credentials.NewTLS(cfg)
+}
+
 // ServerCredentials are a grpc-go server's on the first half of [Split]: they
 // take connections that are already shaken and whose peer is a role, and
 // refuse all others. A connection is closed when its certificate ends, so

@@ -1,5 +1,8 @@
 package lease
 
+// Register adds a new instance with its slot. It receives no lease before [Queue.Offer].
+func (q *Queue) Register(in *Instance) { q.instances[in.ID] = in }
+
 // Offer tells of an instance, which is new, offered again after it refused, or
 // known, and grants it credits. It returns the instance. An instance that is
 // terminating stays so: the credits go back at once.

@@ -26,6 +26,8 @@ type Instance struct {
 	ID, Revision string
 	// Minted is which life of the revision's name it is of; empty means any.
 	Minted string
+	// Slot is set by [Queue.Register].
+	Slot string
 	// Owner is the caller's own.
 	Owner any
 

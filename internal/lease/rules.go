@@ -27,12 +27,16 @@ type Rules struct {
 	Open bool
 	// Tags are those that lead here.
 	Tags []string
+	// Revoked slots receive no leases.
+	Revoked []view.SlotRange
 }
 
 // Allows says that instances of a revision, of one life of its name, may lease.
 func (r *Rules) Allows(revision, minted string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s view.Split) bool { return !s.Allows(revision, minted) })
 }
+
+func (r *Rules) revokes(slot string) bool { return view.Route{Revoked: r.Revoked}.Revokes(slot) }
 
 // Admits says whether a request that was chosen by tag (empty: by share) may
 // wait here.
@@ -56,7 +60,7 @@ func RulesOf(v view.Version, route view.Route) map[string]*Rules {
 	for _, s := range route.Splits {
 		r := out[s.Group]
 		if r == nil {
-			r = &Rules{Table: v, Text: text, MaxWaiting: route.Limits.MaxWaiting}
+			r = &Rules{Table: v, Text: text, MaxWaiting: route.Limits.MaxWaiting, Revoked: route.Revoked}
 			if r.MaxWaiting <= 0 {
 				r.MaxWaiting = view.DefaultMaxWaiting
 			}

@@ -123,7 +123,8 @@ func (q *Queue) reopen() {
 	all := q.Instances()
 	well, credits := 0, 0
 	for _, in := range all {
-		in.open = in.state == Live && q.rules != nil && q.rules.Allows(in.Revision, in.Minted)
+		in.open = in.state == Live && q.rules != nil && q.rules.Allows(in.Revision, in.Minted) &&
+			!q.rules.revokes(in.Slot)
 		in.weight, in.rank = view.FullWeight, 0
 		if s, known := q.standings[in.ID]; known {
 			in.weight, in.rank = s.Weight, s.rank()

@@ -30,6 +30,9 @@ func (r Revision) Grow(n int, w *World) (Revision, error) {
 // Shrink moves slots to Leaving until n are left: from the fullest zone, then
 // the fullest host, the youngest first.
 func (r Revision) Shrink(n int) Revision {
+	if n == 0 {
+		r.AwaitingReplacement = nil
+	}
 	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
 	for len(r.Slots) > n {
 		zones, hosts := count(r.Slots)

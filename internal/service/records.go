@@ -148,6 +148,9 @@ type Revision struct {
 	// Leaving are slots that are to stop: recorded before the stop is sent, and
 	// kept until their host has it on its disk.
 	Leaving []Slot `json:"leaving,omitempty"`
+	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests, because
+	// the remaining slots are not ready yet.
+	AwaitingReplacement []string `json:"awaitingReplacement,omitempty"`
 	// NextIndex is that of the next slot; an index is never used again.
 	NextIndex int `json:"nextIndex,omitempty"`
 	// Round is the restart round that its slots run.
@@ -270,6 +273,10 @@ type Host struct {
 	Retired bool `json:"retired,omitempty"`
 	// Draining says that a person wants nothing to run there.
 	Draining bool `json:"draining,omitempty"`
+	// IP is the address of the host's instances.
+	IP string `json:"ip,omitempty"`
+	// IPConfirmed is true if the host's connection comes from IP. It is not stored.
+	IPConfirmed bool `json:"-"`
 }
 
 // Event is one line of a service's history.

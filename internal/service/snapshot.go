@@ -156,6 +156,16 @@ func (s *Snapshot) NextRevision(w *World) int32 {
 	for _, i := range w.Of[s.Service] {
 		n = max(n, numberOf(s.Service, i.Revision))
 	}
+	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
+	taken := map[int32]bool{}
+	for _, h := range w.Hosts {
+		for _, i := range h.Rejected {
+			taken[numberOf(s.Service, i.Revision)] = true
+		}
+	}
+	for taken[n+1] {
+		n++
+	}
 	return n + 1
 }
 

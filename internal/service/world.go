@@ -92,6 +92,8 @@ type Assignment struct {
 	Round int32 `json:"round"`
 	// Dwell is how long a replacement must be live before the old one is withdrawn.
 	Dwell time.Duration `json:"dwell"`
+	// Token is the signed [Placement]. It is added when the assignment is sent to the host.
+	Token string `json:"token,omitempty"`
 }
 
 // Stop asks a host to end a slot: withdrawn first, then SIGTERM when no lease
@@ -116,6 +118,8 @@ type HostState struct {
 	// Reported says that its instances are known since it connected.
 	Reported  bool
 	Instances []Instance
+	// Rejected identifies reported instances without a valid assignment. They are not in Instances.
+	Rejected []Instance
 	// Answers is how often it told all that it runs.
 	Answers uint64
 	// Ended are instances of which it told within the last minute that they ended,

@@ -46,6 +46,7 @@ var stringRules = map[string]stringRule{
 	"library":                        singleLine(maxIdentifier),
 	"objection":                      singleLine(maxIdentifier),
 	"token":                          singleLine(maxIdentifier),
+	"assignment_token":               singleLine(maxText),
 	"detail":                         singleLine(maxText),
 	"exit_status":                    singleLine(maxText),
 	"keep_error":                     singleLine(maxText),

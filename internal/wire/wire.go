@@ -59,6 +59,9 @@ func RouteProto(r view.Route) *pb.Route {
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
 	}
+	for _, s := range r.Revoked {
+		p.Revoked = append(p.Revoked, &pb.SlotRange{Revision: s.Revision, Start: narrow(s.Start), End: narrow(s.End)})
+	}
 	for _, s := range r.Splits {
 		p.Splits = append(p.Splits, &pb.Split{
 			Revision: s.Revision, Percent: narrow(s.Percent), Group: s.Group,
@@ -74,6 +77,9 @@ func Route(p *pb.Route) view.Route {
 	r := view.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
 		Hosts: list(p.GetHosts()), Limits: limits(p.GetLimits()),
+	}
+	for _, s := range p.GetRevoked() {
+		r.Revoked = append(r.Revoked, view.SlotRange{Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd())})
 	}
 	for _, s := range p.GetSplits() {
 		r.Splits = append(r.Splits, view.Split{

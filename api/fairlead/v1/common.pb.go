@@ -155,13 +155,15 @@ func (x *Version) GetCounter() uint64 {
 
 // Route is one service's entry of the route table.
 type Route struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Sequence      uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	Deleted       bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	Hosts         []string               `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	Splits        []*Split               `protobuf:"bytes,5,rep,name=splits,proto3" json:"splits,omitempty"`
-	Limits        *Limits                `protobuf:"bytes,6,opt,name=limits,proto3" json:"limits,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Sequence uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Deleted  bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Hosts    []string               `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Splits   []*Split               `protobuf:"bytes,5,rep,name=splits,proto3" json:"splits,omitempty"`
+	Limits   *Limits                `protobuf:"bytes,6,opt,name=limits,proto3" json:"limits,omitempty"`
+	// Slots that must not receive requests, although their hosts hold assignment tokens.
+	Revoked       []*SlotRange `protobuf:"bytes,7,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -238,6 +240,74 @@ func (x *Route) GetLimits() *Limits {
 	return nil
 }
 
+func (x *Route) GetRevoked() []*SlotRange {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+// SlotRange is the slots of a revision with start <= index < end.
+type SlotRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Start         int32                  `protobuf:"varint,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           int32                  `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlotRange) Reset() {
+	*x = SlotRange{}
+	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlotRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlotRange) ProtoMessage() {}
+
+func (x *SlotRange) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlotRange.ProtoReflect.Descriptor instead.
+func (*SlotRange) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SlotRange) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *SlotRange) GetStart() int32 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *SlotRange) GetEnd() int32 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
 // Split sends a share of a service's requests to a request group.
 type Split struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -256,7 +326,7 @@ type Split struct {
 
 func (x *Split) Reset() {
 	*x = Split{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	mi := &file_fairlead_v1_common_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -268,7 +338,7 @@ func (x *Split) String() string {
 func (*Split) ProtoMessage() {}
 
 func (x *Split) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[3]
+	mi := &file_fairlead_v1_common_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -281,7 +351,7 @@ func (x *Split) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Split.ProtoReflect.Descriptor instead.
 func (*Split) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Split) GetRevision() string {
@@ -346,7 +416,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[4]
+	mi := &file_fairlead_v1_common_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +428,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[4]
+	mi := &file_fairlead_v1_common_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +441,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Limits) GetMaxWaiting() int32 {
@@ -424,7 +494,7 @@ type Template struct {
 
 func (x *Template) Reset() {
 	*x = Template{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[5]
+	mi := &file_fairlead_v1_common_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -436,7 +506,7 @@ func (x *Template) String() string {
 func (*Template) ProtoMessage() {}
 
 func (x *Template) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[5]
+	mi := &file_fairlead_v1_common_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -449,7 +519,7 @@ func (x *Template) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Template.ProtoReflect.Descriptor instead.
 func (*Template) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Template) GetCommand() []string {
@@ -556,14 +626,19 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\acounter\x18\x04 \x01(\x04R\acounter\"\xc6\x01\n" +
+	"\acounter\x18\x04 \x01(\x04R\acounter\"\xf8\x01\n" +
 	"\x05Route\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\x12\x14\n" +
 	"\x05hosts\x18\x04 \x03(\tR\x05hosts\x12*\n" +
 	"\x06splits\x18\x05 \x03(\v2\x12.fairlead.v1.SplitR\x06splits\x12+\n" +
-	"\x06limits\x18\x06 \x01(\v2\x13.fairlead.v1.LimitsR\x06limits\"\xab\x01\n" +
+	"\x06limits\x18\x06 \x01(\v2\x13.fairlead.v1.LimitsR\x06limits\x120\n" +
+	"\arevoked\x18\a \x03(\v2\x16.fairlead.v1.SlotRangeR\arevoked\"O\n" +
+	"\tSlotRange\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\tR\brevision\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\x05R\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\x05R\x03end\"\xab\x01\n" +
 	"\x05Split\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x14\n" +
@@ -615,31 +690,33 @@ func file_fairlead_v1_common_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_common_proto_rawDescData
 }
 
-var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_fairlead_v1_common_proto_goTypes = []any{
 	(*Epoch)(nil),               // 0: fairlead.v1.Epoch
 	(*Version)(nil),             // 1: fairlead.v1.Version
 	(*Route)(nil),               // 2: fairlead.v1.Route
-	(*Split)(nil),               // 3: fairlead.v1.Split
-	(*Limits)(nil),              // 4: fairlead.v1.Limits
-	(*Template)(nil),            // 5: fairlead.v1.Template
-	nil,                         // 6: fairlead.v1.Template.EnvEntry
-	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
+	(*SlotRange)(nil),           // 3: fairlead.v1.SlotRange
+	(*Split)(nil),               // 4: fairlead.v1.Split
+	(*Limits)(nil),              // 5: fairlead.v1.Limits
+	(*Template)(nil),            // 6: fairlead.v1.Template
+	nil,                         // 7: fairlead.v1.Template.EnvEntry
+	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
 }
 var file_fairlead_v1_common_proto_depIdxs = []int32{
-	3, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
-	4, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
-	7, // 2: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
-	7, // 3: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
-	6, // 4: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
-	7, // 5: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
-	7, // 6: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
-	7, // 7: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	4, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
+	5, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
+	3, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
+	8, // 3: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
+	8, // 4: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
+	7, // 5: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
+	8, // 6: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
+	8, // 7: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
+	8, // 8: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_common_proto_init() }
@@ -653,7 +730,7 @@ func file_fairlead_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_common_proto_rawDesc), len(file_fairlead_v1_common_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -164,8 +164,10 @@ type HostHello struct {
 	RunsAsRoot bool   `protobuf:"varint,5,opt,name=runs_as_root,json=runsAsRoot,proto3" json:"runs_as_root,omitempty"`
 	Library    string `protobuf:"bytes,6,opt,name=library,proto3" json:"library,omitempty"`
 	// Leaving says that its process is about to end in order.
-	Leaving       bool      `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	Room          *HostRoom `protobuf:"bytes,8,opt,name=room,proto3" json:"room,omitempty"`
+	Leaving bool      `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	Room    *HostRoom `protobuf:"bytes,8,opt,name=room,proto3" json:"room,omitempty"`
+	// The IP address of the host's instances.
+	Ip            string `protobuf:"bytes,9,opt,name=ip,proto3" json:"ip,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -254,6 +256,13 @@ func (x *HostHello) GetRoom() *HostRoom {
 		return x.Room
 	}
 	return nil
+}
+
+func (x *HostHello) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
 }
 
 // HostRoom is what a host can take.
@@ -458,9 +467,11 @@ type InstanceReport struct {
 	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
 	// Word is what the instance said of itself by the host's instance API;
 	// absent when it said nothing.
-	Word          *WorkloadWord `protobuf:"bytes,20,opt,name=word,proto3" json:"word,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Word *WorkloadWord `protobuf:"bytes,20,opt,name=word,proto3" json:"word,omitempty"`
+	// The token from the slot's AssignCommand.
+	AssignmentToken string `protobuf:"bytes,25,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -624,6 +635,13 @@ func (x *InstanceReport) GetWord() *WorkloadWord {
 		return x.Word
 	}
 	return nil
+}
+
+func (x *InstanceReport) GetAssignmentToken() string {
+	if x != nil {
+		return x.AssignmentToken
+	}
+	return ""
 }
 
 type CreditsAway struct {
@@ -1471,9 +1489,11 @@ type AssignCommand struct {
 	Dwell    *durationpb.Duration   `protobuf:"bytes,7,opt,name=dwell,proto3" json:"dwell,omitempty"`
 	// Minted identifies this life of the revision's name: a process of another
 	// one is ended at once. Empty means any.
-	Minted        string `protobuf:"bytes,8,opt,name=minted,proto3" json:"minted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Minted string `protobuf:"bytes,8,opt,name=minted,proto3" json:"minted,omitempty"`
+	// Signed proof of this assignment, which the host presents with every claim about the slot.
+	AssignmentToken string `protobuf:"bytes,12,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AssignCommand) Reset() {
@@ -1558,6 +1578,13 @@ func (x *AssignCommand) GetDwell() *durationpb.Duration {
 func (x *AssignCommand) GetMinted() string {
 	if x != nil {
 		return x.Minted
+	}
+	return ""
+}
+
+func (x *AssignCommand) GetAssignmentToken() string {
+	if x != nil {
+		return x.AssignmentToken
 	}
 	return ""
 }
@@ -1861,12 +1888,14 @@ func (x *SendLogRequest) GetError() string {
 }
 
 type LogLine struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	Revision      string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	Text          []byte                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Text     []byte                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
+	// The token from the slot's AssignCommand.
+	AssignmentToken string `protobuf:"bytes,4,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *LogLine) Reset() {
@@ -1918,6 +1947,13 @@ func (x *LogLine) GetText() []byte {
 		return x.Text
 	}
 	return nil
+}
+
+func (x *LogLine) GetAssignmentToken() string {
+	if x != nil {
+		return x.AssignmentToken
+	}
+	return ""
 }
 
 type SendLogResponse struct {
@@ -2055,7 +2091,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06result\x18\x03 \x01(\v2\x1a.fairlead.v1.CommandResultH\x00R\x06result\x12+\n" +
 	"\x04beat\x18\x04 \x01(\v2\x15.fairlead.v1.HostBeatH\x00R\x04beat\x124\n" +
 	"\aleaving\x18\x05 \x01(\v2\x18.fairlead.v1.HostLeavingH\x00R\aleavingB\t\n" +
-	"\amessage\"\xf8\x01\n" +
+	"\amessage\"\x88\x02\n" +
 	"\tHostHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
@@ -2065,7 +2101,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"runsAsRoot\x12\x18\n" +
 	"\alibrary\x18\x06 \x01(\tR\alibrary\x12\x18\n" +
 	"\aleaving\x18\a \x01(\bR\aleaving\x12)\n" +
-	"\x04room\x18\b \x01(\v2\x15.fairlead.v1.HostRoomR\x04room\"C\n" +
+	"\x04room\x18\b \x01(\v2\x15.fairlead.v1.HostRoomR\x04room\x12\x0e\n" +
+	"\x02ip\x18\t \x01(\tR\x02ip\"C\n" +
 	"\bHostRoom\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x18\n" +
@@ -2077,7 +2114,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x12\n" +
 	"\x04gone\x18\x03 \x03(\tR\x04gone\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xb2\x04\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xdd\x04\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2101,7 +2138,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04away\x18\x11 \x03(\v2\x18.fairlead.v1.CreditsAwayR\x04away\x12\x1d\n" +
 	"\n" +
 	"host_error\x18\x13 \x01(\bR\thostError\x12-\n" +
-	"\x04word\x18\x14 \x01(\v2\x19.fairlead.v1.WorkloadWordR\x04word\"A\n" +
+	"\x04word\x18\x14 \x01(\v2\x19.fairlead.v1.WorkloadWordR\x04word\x12)\n" +
+	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"A\n" +
 	"\vCreditsAway\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
@@ -2150,7 +2188,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\x81\x02\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xac\x02\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2159,7 +2197,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\btemplate\x18\x05 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x14\n" +
 	"\x05round\x18\x06 \x01(\x05R\x05round\x12/\n" +
 	"\x05dwell\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05dwell\x12\x16\n" +
-	"\x06minted\x18\b \x01(\tR\x06minted\"\x9f\x01\n" +
+	"\x06minted\x18\b \x01(\tR\x06minted\x12)\n" +
+	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\"\x9f\x01\n" +
 	"\vStopCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12/\n" +
 	"\x05drain\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x16\n" +
@@ -2182,11 +2221,12 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x0eSendLogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
 	"\x05lines\x18\x02 \x03(\v2\x14.fairlead.v1.LogLineR\x05lines\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"U\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x80\x01\n" +
 	"\aLogLine\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
-	"\x04text\x18\x03 \x01(\fR\x04text\"\x11\n" +
+	"\x04text\x18\x03 \x01(\fR\x04text\x12)\n" +
+	"\x10assignment_token\x18\x04 \x01(\tR\x0fassignmentToken\"\x11\n" +
 	"\x0fSendLogResponse\".\n" +
 	"\x14FetchArtifactRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\"-\n" +

@@ -258,9 +258,12 @@ type InstanceOffer struct {
 	// Grant adds this many credits to what the gateway owns.
 	Grant int32 `protobuf:"varint,6,opt,name=grant,proto3" json:"grant,omitempty"`
 	// Minted identifies this life of the revision's name; empty means any.
-	Minted        string `protobuf:"bytes,7,opt,name=minted,proto3" json:"minted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Minted string `protobuf:"bytes,7,opt,name=minted,proto3" json:"minted,omitempty"`
+	Slot   string `protobuf:"bytes,8,opt,name=slot,proto3" json:"slot,omitempty"`
+	// The token from the slot's AssignCommand.
+	AssignmentToken string `protobuf:"bytes,9,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InstanceOffer) Reset() {
@@ -338,6 +341,20 @@ func (x *InstanceOffer) GetGrant() int32 {
 func (x *InstanceOffer) GetMinted() string {
 	if x != nil {
 		return x.Minted
+	}
+	return ""
+}
+
+func (x *InstanceOffer) GetSlot() string {
+	if x != nil {
+		return x.Slot
+	}
+	return ""
+}
+
+func (x *InstanceOffer) GetAssignmentToken() string {
+	if x != nil {
+		return x.AssignmentToken
 	}
 	return ""
 }
@@ -1189,7 +1206,7 @@ const file_fairlead_v1_poll_proto_rawDesc = "" +
 	"\tPollHello\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
-	"\asession\x18\x03 \x01(\tR\asession\"\xbf\x01\n" +
+	"\asession\x18\x03 \x01(\tR\asession\"\xfe\x01\n" +
 	"\rInstanceOffer\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -1197,7 +1214,9 @@ const file_fairlead_v1_poll_proto_rawDesc = "" +
 	"\x05group\x18\x04 \x01(\tR\x05group\x12\x18\n" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05grant\x18\x06 \x01(\x05R\x05grant\x12\x16\n" +
-	"\x06minted\x18\a \x01(\tR\x06minted\"T\n" +
+	"\x06minted\x18\a \x01(\tR\x06minted\x12\x12\n" +
+	"\x04slot\x18\b \x01(\tR\x04slot\x12)\n" +
+	"\x10assignment_token\x18\t \x01(\tR\x0fassignmentToken\"T\n" +
 	"\x13InstanceTerminating\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
 	"\fdrain_millis\x18\x02 \x01(\x03R\vdrainMillis\"*\n" +

@@ -48,6 +48,10 @@ type Config struct {
 	AuthorizeArtifact func(ctx context.Context, host, digest string) error
 	// Relays that serve views now, of which hosts tell what they start; nil is none.
 	Relays func() []string
+	// Signer issues and verifies assignment tokens. If it is nil, claims need no token.
+	Signer Signer
+	// Rejected, if set, is called for each rejected instance report.
+	Rejected func(host string)
 	// Logger; nil means none.
 	Logger *slog.Logger
 	// Now is a clock with a monotonic reading; nil means time.Now.

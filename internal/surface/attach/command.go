@@ -25,11 +25,16 @@ func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision strin
 
 // Assign asks for a slot to be kept running.
 func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+	token, err := s.assignmentToken(host, a)
+	if err != nil {
+		return err
+	}
 	return s.command(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
 			Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted, Group: a.Group,
 			Template: wire.TemplateProto(a.Template), Round: a.Round, Dwell: durationpb.New(a.Dwell),
+			AssignmentToken: token,
 		}},
 	})
 }

@@ -6,12 +6,13 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/surface/attach"
 )
 
 // A host tells changes in few messages, so that of a process that ended and was
 // replaced its leader may see nothing but that it is no more.
 func TestOfAnInstanceThatAHostListsNoMoreItIsKnownWhetherItsEndWasTold(t *testing.T) {
-	p := newPlane(t, nil)
+	p := newPlane(t, nil, func(c *attach.Config) { c.Signer = nil })
 	report := func(r *pb.HostReport) {
 		t.Helper()
 		st, _, err := p.dial(t, "alpha", "alpha")

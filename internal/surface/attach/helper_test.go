@@ -103,12 +103,12 @@ type plane struct {
 	admit     func(service.Host, view.Epoch) (view.Epoch, error)
 }
 
-func newPlane(t *testing.T, artifacts map[string][]byte) *plane {
+func newPlane(t *testing.T, artifacts map[string][]byte, edits ...func(*attach.Config)) *plane {
 	t.Helper()
 	p := &plane{dir: t.TempDir(), processes: map[string]*exec.Cmd{}}
 	p.admit = func(service.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
-	p.Server = attach.New(attach.Config{
-		PeerName: peerName,
+	cfg := attach.Config{
+		PeerName: peerName, Signer: attach.PlainSigner{},
 		Admit: func(_ context.Context, h service.Host, kept view.Epoch) (view.Epoch, error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
@@ -121,7 +121,11 @@ func newPlane(t *testing.T, artifacts map[string][]byte) *plane {
 			}
 			return io.NopCloser(strings.NewReader(string(b))), nil
 		},
-	})
+	}
+	for _, edit := range edits {
+		edit(&cfg)
+	}
+	p.Server = attach.New(cfg)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

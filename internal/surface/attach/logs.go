@@ -153,6 +153,7 @@ func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.Sen
 	if err != nil {
 		return fault.ToGRPC(fault.New(fault.Unauthenticated, "", "cannot tell who sends output: %w", err))
 	}
+	filter := logFilter{server: s, host: peer}
 	var o *order
 	var c *conn
 	for {
@@ -172,6 +173,7 @@ func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.Sen
 			}
 			defer o.left(c)
 		}
+		filter.apply(o.query.Service, m)
 		if err := o.take(m); err != nil {
 			return fault.ToGRPC(err)
 		}

@@ -35,6 +35,7 @@ type attached struct {
 	answers   uint64
 	instances map[string]told      // :: instance → what was told of it
 	ended     map[string]time.Time // :: instance that is told of no more → when its end was known
+	rejected  []service.Instance
 	// snapshot caches instances and ended for [Snapshots]. Set it to nil when either changes.
 	snapshot *snapshot
 }
@@ -54,6 +55,7 @@ func (s *Server) join(h service.Host, hello *pb.HostHello, turn int) *conn {
 		return nil
 	}
 	c := newConn(h.Name)
+	c.ip = h.IP
 	a := s.hosts[h.Name]
 	if a == nil {
 		a = &attached{instances: map[string]told{}, ended: map[string]time.Time{}}
@@ -122,6 +124,7 @@ func (s *Server) says(c *conn, room *pb.HostRoom, leaving *pb.HostLeaving) {
 
 // report takes in what a host says; a full report replaces all.
 func (s *Server) report(c *conn, r *pb.HostReport) {
+	errs := s.verifyReport(c, r)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := s.hosts[c.name]
@@ -133,16 +136,23 @@ func (s *Server) report(c *conn, r *pb.HostReport) {
 	maps.DeleteFunc(a.ended, func(_ string, at time.Time) bool { return now.Sub(at) > endedFor })
 	if r.GetFull() {
 		a.forget(now)
-		a.reported = true
+		a.reported, a.rejected = true, nil
 		a.answers++
-	}
-	for _, in := range r.GetInstances() {
-		delete(a.ended, in.GetId())
-		a.instances[in.GetId()] = told{instanceOf(in, a.host), now}
 	}
 	for _, id := range r.GetGone() {
 		delete(a.instances, id)
 		a.ended[id] = now
+		a.dropRejected(id)
+	}
+	// Exits are applied first: they make room for their successors.
+	for _, exits := range []bool{true, false} {
+		for i, m := range r.GetInstances() {
+			in := instanceOf(m, a.host)
+			if (in.State == service.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
+				delete(a.ended, in.ID)
+				a.instances[in.ID] = told{in, now}
+			}
+		}
 	}
 	s.changedLocked()
 }
@@ -209,6 +219,7 @@ func (a *attached) state(now time.Time) service.HostState {
 	st := a.summary(now)
 	st.Instances = make([]service.Instance, 0, len(a.instances))
 	st.Ended = slices.Sorted(maps.Keys(a.ended))
+	st.Rejected = slices.Clone(a.rejected)
 	until := now
 	if !st.Connected || st.Silent > trust {
 		until = a.heard

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"sync"
 	"time"
 
@@ -34,6 +35,9 @@ type conn struct {
 	once sync.Once
 	why  string // told to the host before the end; empty means nothing
 
+	ip       string            // of the host's instances
+	verified map[string][]byte // payloads by token; used only by the receiving goroutine
+
 	mu      sync.Mutex
 	pending map[string]chan *pb.CommandResult // :: command → who waits
 
@@ -43,7 +47,7 @@ type conn struct {
 func newConn(name string) *conn {
 	return &conn{
 		name: name, out: make(chan *pb.AttachResponse, queued), gone: make(chan struct{}),
-		pending: map[string]chan *pb.CommandResult{},
+		pending: map[string]chan *pb.CommandResult{}, verified: map[string][]byte{},
 	}
 }
 
@@ -104,8 +108,12 @@ func (s *Server) hello(st stream) (service.Host, *pb.HostHello, error) {
 		err = fault.New(fault.Invalid, "", "cannot attach without a hello")
 	case hello.GetName() != peer:
 		err = fault.New(fault.Forbidden, "", "cannot attach as host %q: the identity is %q", hello.GetName(), peer)
+	case hello.GetIp() != "" && net.ParseIP(hello.GetIp()) == nil:
+		err = fault.New(fault.Invalid, "", "cannot attach: %.64q is not an IP address", hello.GetIp())
 	}
-	return service.Host{Name: hello.GetName(), Zone: hello.GetZone()}, hello, fault.ToGRPC(err)
+	ip := hello.GetIp()
+	h := service.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
+	return h, hello, fault.ToGRPC(err)
 }
 
 func (s *Server) admit(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, int, error) {

@@ -184,7 +184,7 @@ func (a *API) mayHold(ctx context.Context, host, name string) error {
 		return err
 	}
 	for _, r := range all {
-		if r.Service == name && slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), func(s service.Slot) bool { return s.Host == host }) {
+		if r.Service == name && slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
 			return nil
 		}
 	}

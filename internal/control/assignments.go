@@ -1,0 +1,80 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/service"
+)
+
+// updateRevokedLocked recomputes the revoked slots of the given services and reports whether the
+// route table changes as a result.
+func (m *mirror) updateRevokedLocked(services map[string]*service.Snapshot) (changed bool) {
+	retired := func(host string) bool { return m.hosts[host].Value.Retired }
+	for name, s := range services {
+		route, _ := publishedRoute(s)
+		revoked := s.RevokedSlots(route, retired)
+		changed = changed || !slices.Equal(revoked, m.revoked[name])
+		if m.revoked[name] = revoked; revoked == nil {
+			delete(m.revoked, name)
+		}
+	}
+	return changed
+}
+
+// checkAddress prevents a host from redirecting its slots' traffic to another machine.
+func (t *term) checkAddress(recorded, h service.Host) error {
+	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || t.mirror.slotsOn(h.Name) == 0 {
+		return nil
+	}
+	return fault.New(fault.Forbidden, "",
+		"host %s has slots at %s and does not connect from %s; start it with --advertise %[2]s and run "+
+			"`fairlead hosts drain %[1]s` before changing its address", h.Name, recorded.IP, h.IP)
+}
+
+// watchRejected raises an alert for instances without a valid assignment token, and stops them by
+// the rules for strays. Honest hosts have such instances after the authority was replaced. This
+// runs outside the workers, so that forged reports cannot delay a service's operations.
+func (t *term) watchRejected(ctx context.Context) {
+	for pause(ctx, reportWait); ctx.Err() == nil; pause(ctx, reportWait) {
+		var hosts []string
+		rejected := map[string][]service.Instance{}
+		for _, h := range t.c.cfg.Hosts.States() {
+			if !h.Connected || len(h.Rejected) == 0 {
+				continue
+			}
+			hosts = append(hosts, h.Name)
+			for _, i := range h.Rejected {
+				rejected[i.Service] = append(rejected[i.Service], i)
+			}
+		}
+		alert := ""
+		if len(hosts) > 0 {
+			alert = fmt.Sprintf("Ignoring instances without a valid assignment on host %s. "+
+				"The control log has the reason.", strings.Join(hosts, ", "))
+			t.stopRejected(ctx, rejected)
+		}
+		t.alarm("rejected", alert)
+	}
+}
+
+func (t *term) stopRejected(ctx context.Context, byService map[string][]service.Instance) {
+	ctx, cancel := context.WithTimeout(ctx, reportWait)
+	defer cancel()
+	w := t.world()
+	w.Of = byService
+	var strays []service.Instance
+	for name := range byService {
+		strays = append(strays, t.mirror.snapshot(name).Strays(w)...)
+	}
+	err := each(strays, func(i service.Instance) error {
+		stop := service.Stop{Slot: i.Slot, Minted: i.Minted, Reason: "no valid assignment"}
+		return t.c.cfg.Hosts.Stop(ctx, t.led.Epoch(), i.Host, stop)
+	})
+	if err != nil {
+		t.c.log.Warn("cannot stop unassigned instances", "error", err)
+	}
+}

@@ -1,0 +1,56 @@
+package identity
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// SignAssignment returns a token that carries payload and the authority's signature. Equal
+// payloads give equal tokens, so repeating an assignment changes nothing.
+func (a *Authority) SignAssignment(payload []byte) (string, error) {
+	encoded := base64.RawURLEncoding.EncodeToString(payload)
+	signature, err := a.key.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
+	if err != nil {
+		return "", fmt.Errorf("cannot sign assignment: %w", err)
+	}
+	return encoded + "." + base64.RawURLEncoding.EncodeToString(signature), nil
+}
+
+// VerifyAssignment returns the payload of a token that this authority signed.
+func (a *Authority) VerifyAssignment(token string) ([]byte, error) {
+	return verifyAssignment(token, a.cert)
+}
+
+// VerifyAssignment returns the payload of a token that a trusted authority signed.
+func (k *Keystore) VerifyAssignment(token string) ([]byte, error) {
+	m, err := k.material()
+	if err != nil {
+		return nil, err
+	}
+	return verifyAssignment(token, m.bundle...)
+}
+
+func verifyAssignment(token string, authorities ...*x509.Certificate) ([]byte, error) {
+	payload, encoded, _ := strings.Cut(token, ".")
+	if signature, err := base64.RawURLEncoding.DecodeString(encoded); err == nil {
+		for _, cert := range authorities {
+			key, ok := cert.PublicKey.(*ecdsa.PublicKey)
+			if ok && ecdsa.VerifyASN1(key, assignmentDigest(payload), signature) {
+				return base64.RawURLEncoding.DecodeString(payload)
+			}
+		}
+	}
+	return nil, errors.New("the assignment token is missing or has an invalid signature")
+}
+
+// assignmentDigest has a prefix so that the signature cannot be mistaken for a certificate's.
+func assignmentDigest(payload string) []byte {
+	sum := sha256.Sum256([]byte("fairlead assignment\x00" + payload))
+	return sum[:]
+}
