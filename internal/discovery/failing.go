@@ -23,14 +23,14 @@ func (t *term) failing(tick evidence.Tick) {
 		if len(row.Outcomes) == 0 {
 			continue
 		}
-		x, known := t.reg.ByHandle(row.Instance)
+		name, known := t.eval.ServiceOf(row.Instance)
 		if !known {
 			continue
 		}
-		f := t.fares[x.Service]
+		f := t.fares[name]
 		if f == nil {
 			f = &fares{}
-			t.fares[x.Service] = f
+			t.fares[name] = f
 		}
 		for _, o := range row.Outcomes {
 			f.results += float64(o.OK) + float64(o.Failed)

@@ -252,6 +252,14 @@ func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
 // endpoint is left, the view is marked empty, so that clients drop their cached endpoints.
 func (e *Evaluator) ConfirmRemoval(name string) { e.service(name).removalConfirmed = true }
 
+// ServiceOf returns the name of an instance's service, and whether the instance is known.
+func (e *Evaluator) ServiceOf(handle uint32) (string, bool) {
+	if x := e.instances.Get(handle); x != nil {
+		return x.of.name, true
+	}
+	return "", false
+}
+
 // HoldOut has a person keep an instance out, or no longer.
 func (e *Evaluator) HoldOut(handle uint32, out bool) {
 	if x := e.instances.Get(handle); x != nil && x.held != out {

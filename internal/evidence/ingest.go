@@ -57,13 +57,15 @@ type Ingest struct {
 // open is an instance's row of the second that is not sealed yet, and the clean
 // running before it.
 type open struct {
-	// What a row of outcomes touches comes first, so that it is little memory.
-	row     eligibility.Outcomes // of this second, but for parts
-	pass    uint64               // over a batch of outcomes that named it last
+	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
+	pass    uint64 // over a batch of outcomes that named it last
 	service *service
-	early   int64        // the last tick that was sealed early: what comes then is of the next
-	parts   [kinds]parts // of those most of whose results failed: each all that they saw
-	heard   bool         // its profile has outcomes
+	early   int64 // the last tick that was sealed early: what comes then is of the next
+	self    *eligibility.Self
+	out     *eligibility.Charged // what is left out of row, as it is sealed
+	cleanAt int64                // the tick from which clean running is held back; 0 is none
+	closes  int64                // up to this tick seconds are told as they are: a caller was refused, and others were not
+	heard   bool                 // its profile has outcomes
 	dirty   bool
 	refused bool // it is among those with a refusal
 
@@ -72,18 +74,17 @@ type open struct {
 	probeChanged bool // a probe failed, or is a prober's first success
 	selfChanged  bool // self differs from selfTold
 
+	row     eligibility.Outcomes // of this second, but for parts
+	parts   [kinds]parts         // of those most of whose results failed: each all that they saw
+	counted fare                 // the service's total when this instance last had results
+	clean   eligibility.Outcomes // of the clean seconds before it
+
 	Instance
-	counted  fare                 // the service's total when this instance last had results
-	voices   *voices              // nil until an identity of several streams calls it
-	out      *eligibility.Charged // what is left out of row, as it is sealed
-	clean    eligibility.Outcomes // of the clean seconds before it
+	voices   *voices // nil until an identity of several streams calls it
 	probes   []eligibility.Probe
 	well     []uint32 // probers whose last look that was sealed was good
-	self     *eligibility.Self
 	selfTold eligibility.Self
 	selfAt   int64
-	cleanAt  int64 // the tick from which clean running is held back; 0 is none
-	closes   int64 // up to this tick seconds are told as they are: a caller was refused, and others were not
 
 	// Initial storage for probes, well and Probers, which saves three cache misses per probe result.
 	probesBuf           [4]eligibility.Probe
@@ -102,6 +103,7 @@ type service struct {
 	last      int64           // the last tick in which anybody called it
 
 	dirty []*open // instances with unsealed evidence
+	free  []*open // unused entries
 
 	undeclared struct{ self, outcomes int64 } // the last tick in which each came, and the profile did not name it
 }
@@ -120,7 +122,7 @@ func (in *Ingest) Know(x Instance) {
 	defer in.mu.Unlock()
 	o := in.instances.Get(x.Handle)
 	if o == nil {
-		o = &open{service: in.service(x.Service)}
+		o = in.service(x.Service).allocate()
 		o.counted = o.service.total
 		in.instances.Set(x.Handle, o)
 		o.probes, o.well = o.probesBuf[:0], o.wellBuf[:0]
@@ -140,12 +142,30 @@ func (in *Ingest) service(name string) *service {
 	return s
 }
 
+// maxBlock limits the number of entries that a service allocates at once.
+const maxBlock = 64
+
+// allocate returns an empty entry. Entries are allocated in blocks because a service's instances
+// are reported and sealed together, which is faster when they are adjacent in memory.
+func (s *service) allocate() *open {
+	if len(s.free) == 0 {
+		block := make([]open, min(s.instances, maxBlock))
+		for i := range block {
+			s.free = append(s.free, &block[i])
+		}
+	}
+	o := s.free[0]
+	s.free, *o = s.free[1:], open{service: s}
+	return o
+}
+
 // Forget drops an instance. What is said about it from then on is discarded.
 func (in *Ingest) Forget(handle uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if o := in.instances.Get(handle); o != nil {
-		o.Handle = 0 // its row, if one is open, is dropped when the tick is sealed
+		o.Handle = 0 // the next Seal drops its evidence and frees the entry
+		in.touch(o)
 		in.instances.Set(handle, nil)
 		if o.service.instances--; o.service.instances == 0 {
 			delete(in.services, o.service.name)

@@ -20,7 +20,7 @@ type Keeper struct {
 
 	mu      sync.Mutex
 	pending []Tick
-	names   map[uint32]Named // :: handle → what it means, of what is pending
+	names   ByHandle[Named] // :: handle → what it means, of what is pending
 	dropped uint64
 	since   int // ticks that were added since it was time to flush
 }
@@ -34,7 +34,7 @@ const (
 
 // NewKeeper keeps the ticks of one incarnation of the store.
 func NewKeeper(b bucket.Bucket, incarnation string) *Keeper {
-	return &Keeper{bucket: b, prefix: "evidence/" + incarnation + "/", names: map[uint32]Named{}}
+	return &Keeper{bucket: b, prefix: "evidence/" + incarnation + "/"}
 }
 
 // Add takes a sealed tick. Named says what the handles in it mean. It reports
@@ -43,11 +43,11 @@ func (k *Keeper) Add(t Tick, named func(handle uint32) (Named, bool)) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, r := range t.Rows {
-		if _, ok := k.names[r.Instance]; ok {
+		if k.names.Get(r.Instance) != nil {
 			continue
 		}
 		if n, ok := named(r.Instance); ok {
-			k.names[r.Instance] = n
+			k.names.Set(r.Instance, &n)
 		}
 	}
 	k.pending = append(k.pending, t)
@@ -101,20 +101,21 @@ func (k *Keeper) Flush(ctx context.Context) error {
 	}
 	k.pending = append([]Tick(nil), k.pending...)
 	left := k.namedIn(k.pending) // of ticks that were added meanwhile
-	clear(k.names)
+	k.names = ByHandle[Named]{}
 	for _, n := range left {
-		k.names[n.Handle] = n
+		k.names.Set(n.Handle, &n)
 	}
 	return nil
 }
 
 // namedIn is what the handles in the ticks mean. k.mu is held.
 func (k *Keeper) namedIn(ticks []Tick) (out []Named) {
-	seen := map[uint32]bool{}
+	var seen ByHandle[Named]
 	for _, t := range ticks {
 		for _, r := range t.Rows {
-			if n, ok := k.names[r.Instance]; ok && !seen[r.Instance] {
-				seen[r.Instance], out = true, append(out, n)
+			if n := k.names.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
+				seen.Set(r.Instance, n)
+				out = append(out, *n)
 			}
 		}
 	}

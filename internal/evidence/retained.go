@@ -42,10 +42,7 @@ func (k *Keeper) Of(ctx context.Context, since int64, service string) (Kept, err
 func (k *Keeper) waiting() (ticks []Tick, names []Named) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for _, n := range k.names {
-		names = append(names, n)
-	}
-	return slices.Clone(k.pending), names
+	return slices.Clone(k.pending), k.namedIn(k.pending)
 }
 
 // take adds the service's rows of ticks after since. A tick without any is

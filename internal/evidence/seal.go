@@ -69,6 +69,7 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	held := s.dirty[:0]
 	for _, o := range s.dirty {
 		if o.Handle == 0 { // forgotten meanwhile
+			s.free = append(s.free, o)
 			continue
 		}
 		if o.early == in.tick { // what came after is of the next second
