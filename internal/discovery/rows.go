@@ -140,6 +140,7 @@ func (t *term) takeEnded() (out []Record) {
 				continue
 			}
 			row, _ = t.reg.Put(row)
+			t.know(row)
 			t.records.stage(row)
 			out = append(out, t.record(x, at)...)
 		}
