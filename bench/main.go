@@ -38,6 +38,7 @@ var benchmarks = []benchmark{
 	{"crashpoints", "trying faults at the controller's calls", benchCrashpoints},
 	{"relay", "memory of a subscriber at a relay", benchRelay},
 	{"estate", "the discovery plane's fold and views at a region's size", benchEstate},
+	{"tick", "CPU time of one whole discovery tick", benchTick},
 	{"pick", "a caller's pick at 3,000 endpoints", benchPick},
 	{"coldstart", "a caller's start from the views on its disk", benchColdStart},
 	{"views", "a change's way to many subscribers, and go-control-plane's delta EDS", benchViews},

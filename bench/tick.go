@@ -1,0 +1,42 @@
+package main
+
+import (
+	"context"
+	"fmt"
+)
+
+const tickNote = `The figure is process CPU time (getrusage, with garbage collection at the daemon's GOGC=400),
+averaged over 120 ticks in real time. There are 450 services, 50 instances per host, and 9 or 90
+probers. In every second one host replaces one instance, every host sends a heartbeat, every
+instance has one row of successful outcomes, and probers report at their assigned intervals.
+
+Included: the attach server, the store mirror, the registry, probe assignment, evidence ingest,
+sealing and segments, verdicts, commits to SQLite, history archiving, alerts, logging, view assembly
+and publication, a scrape of discovery's metrics every 15 s, and the load generator.
+
+Excluded: gRPC, TLS, assignment token checks, delivery to subscribers (see views), further outcome
+rows (see estate), and the deployment controller, which still reads every instance several times a
+second. This is therefore not the cost of a whole leader.`
+
+func benchTick(ctx context.Context, b *bench) (*section, error) {
+	// One sample takes over three minutes, so each is a separate run with its own timeout.
+	once := *b
+	once.runs = 1
+	samples := map[int][]float64{}
+	for range min(b.runs, 3) {
+		for _, size := range []int{6000, 60_000} {
+			benchmark := fmt.Sprintf("BenchmarkDiscoveryTick/instances=%d", size)
+			found, err := once.goBench(ctx, "./internal/control", benchmark+"$", "cpu-ms/tick", "120x")
+			if err != nil {
+				return nil, err
+			}
+			samples[size] = append(samples[size], found[benchmark]...)
+		}
+	}
+	small, large := median(samples[6000]), median(samples[60_000])
+	t := verdicts()
+	t.judge("60,000 instances", spread(samples[60_000], "%.1f ms"), "≤ 100 ms", large <= 100)
+	ratio := fmt.Sprintf("%.1f times %.1f ms", large/small, small)
+	t.judge("relative to 6,000 instances", ratio, "≤ 12 times", large <= 12*small)
+	return &section{tables: []table{t}, notes: []string{tickNote}}, nil
+}
