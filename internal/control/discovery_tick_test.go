@@ -52,7 +52,12 @@ func BenchmarkDiscoveryTick(b *testing.B) {
 				f.runSecond()
 			}
 			cpu = processCPU(b) - cpu
-			b.ReportMetric(cpu.Seconds()*1000/(f.metric("sealed_ticks_total")-ticks), "cpu-ms/tick")
+			ticks = f.metric("sealed_ticks_total") - ticks
+			if b.Elapsed().Seconds() > min(ticks, float64(b.N))+2 {
+				// Late heartbeats change every host, which is a different workload.
+				b.Fatalf("cannot keep up: %v ticks and %d inputs in %v", ticks, b.N, b.Elapsed())
+			}
+			b.ReportMetric(cpu.Seconds()*1000/ticks, "cpu-ms/tick")
 			b.ReportMetric(0, "ns/op")
 			f.warmUp(0) // fails unless every replacement is published
 		})
