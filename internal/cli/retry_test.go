@@ -44,9 +44,21 @@ func TestRetry_RequestsTheFailedReleaseAgain(t *testing.T) {
 	run := failedRelease(t)
 	run("restart hello --no-wait", ExitDone)
 	run("status hello", ExitDone, "CrashLoop", "fairlead retry hello")
+	run("get -o yaml", ExitDone, "rollout: failed")
 	run("explain hello", ExitDone, "CrashLoop", "fairlead retry hello")
 	run("retry hello --no-wait", ExitDone)
 	run("get hello -o yaml", ExitDone, "broken", "instances: 5")
 	run("status hello -o yaml", ExitDone, "failedRelease: null")
 	run("retry hello", ExitRefused)
+}
+
+func TestScale_ReportsTheFailedFirstDeploy(t *testing.T) {
+	p := newPlaneFor(t)
+	p.run("deploy", "hello", "--no-wait", "--", "one")
+	p.run("deploy", "hello", "--no-wait", "--", "two")
+	p.must(t, "crashes", "hello")
+	code, out, _ := p.run("scale", "hello", "2", "--wait", "1m", "-o", "yaml")
+	if code != ExitFailed || !strings.Contains(out, "reasonCode: CrashLoop") {
+		t.Errorf("exit code %d, want a CrashLoop failure:\n%s", code, out)
+	}
 }

@@ -103,6 +103,7 @@ type summarizer struct {
 	catalogs  map[string]service.Catalog    // :: service name → catalog
 	sagas     map[string]saga.Record        // :: service name → its newest saga
 	revisions map[string][]service.Revision // by service name
+	failed    map[string][]saga.Record      // failed sagas by service name
 	world     *service.World
 }
 
@@ -119,7 +120,11 @@ func (a *API) summarizer(ctx context.Context) (*summarizer, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.failed = map[string][]saga.Record{}
 	for _, r := range sagas {
+		if r.State == saga.Failed {
+			s.failed[r.Owner] = append(s.failed[r.Owner], r)
+		}
 		held, known := s.sagas[r.Owner]
 		if r.Kind != kindCollect && (!known || newer(r, held)) {
 			s.sagas[r.Owner] = r
@@ -166,7 +171,9 @@ func (s *summarizer) rollout(d service.Desired, c service.Catalog) string {
 		return "needs-operator"
 	case d.Deleted:
 		return "deleting"
-	case current && (r.State == saga.Failed || r.State == saga.Waiting):
+	case current && (r.State == saga.Failed || r.State == saga.Waiting),
+		slices.ContainsFunc(s.failed[d.Service], d.BlockedBy),
+		c.Latest == "" && d.Aborted > 0: // the first deploy was aborted
 		return "failed"
 	case c.ObservedGeneration < d.Generation || current && r.Open():
 		return "deploying"

@@ -53,6 +53,8 @@ type follower struct {
 	desired held[service.Desired]
 	catalog held[service.Catalog]
 	sagas   map[string]held[saga.Record] // :: saga identity → record
+	// lastFailed is the newest failed saga up to the watched generation.
+	lastFailed saga.Record
 	// told :: saga, attempt and step → what was last told of it
 	told map[string]saga.Step
 }
@@ -172,7 +174,7 @@ func renew[T any](h *held[T], ch store.Change, sequence uint64) bool {
 	return true
 }
 
-func (f *follower) takeSaga(d store.Document) bool {
+func (f *follower) takeSaga(d store.Document) (taken bool) {
 	if saga.OwnerOf(d.Name) != f.service {
 		return false
 	}
@@ -180,12 +182,15 @@ func (f *follower) takeSaga(d store.Document) bool {
 	if err := json.Unmarshal(d.Body, &r); err != nil {
 		return false
 	}
+	if r.State == saga.Failed && f.lastFailed.Generation < r.Generation && r.Generation <= f.generation {
+		f.lastFailed, taken = r, true
+	}
 	known := f.sagas[d.Name]
 	if r.Owner != f.service || r.Kind == kindCollect || known.version >= d.Version {
 		return false
 	}
 	if of := r.Generation == f.generation || f.earlier(r, known.exists); !of {
-		return false
+		return taken
 	}
 	f.sagas[d.Name] = held[saga.Record]{value: r, version: d.Version, exists: true}
 	return true

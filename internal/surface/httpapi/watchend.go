@@ -43,6 +43,9 @@ func (f *follower) end(r saga.Record, known bool) *fairleadv1.DeploymentEnd {
 			return e
 		}
 	}
+	if c.Latest == "" && d.BlockedBy(f.lastFailed) {
+		return f.sagaEnd(f.lastFailed) // there is no serving revision to apply the change to
+	}
 	if acted, ok := f.settled(); ok {
 		return f.ended("done", acted, acted.Held)
 	}
