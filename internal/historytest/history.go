@@ -82,6 +82,8 @@ func (h *history) take(e service.Event) error {
 			h.routed = h.recorded
 		}
 		return nil
+	case "store":
+		return nil // a restore can be recorded at any time
 	case "needs-operator":
 		return h.needed(e)
 	case "instance", "alarm":
