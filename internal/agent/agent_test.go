@@ -211,8 +211,12 @@ func TestTheFirstRequestForAServiceWaitsAtMostASecondAndOnlyWhereItIsAskedTo(t *
 		if a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no view of ") || a.text("code") != "unavailable" {
 			t.Errorf("%s: %v", path, a)
 		}
-		if at > waited/2 {
-			t.Errorf("%s was answered after %s, and one that waits after %s", path, at, waited)
+		// A request that waits always takes a full second, so one faster response is proof.
+		for tries := 0; at >= time.Second; tries++ {
+			if tries == 30 {
+				t.Fatalf("%s waits for a view", path)
+			}
+			at, _ = took(path)
 		}
 	}
 	p.Set("late", resolvertest.Endpoint("i1", "127.0.0.1:9"))

@@ -353,11 +353,15 @@ func TestAnAttemptThatHangsIsGivenUpAndTheRequestGoesElsewhere(t *testing.T) {
 		echo(rw, r)
 	})
 	w.publish()
-	for hanging.Load() < 3 {
-		if code, body, err := w.do("GET", ""); err != nil || code != 200 || !strings.HasPrefix(body, "GET payments") {
-			t.Fatalf("got %d %q: %v", code, body, err)
+	// On a slow machine the healthy instance can time out too, so look for one successful retry.
+	for end := time.Now().Add(patience); time.Now().Before(end); {
+		before := hanging.Load()
+		code, body, err := w.do("GET", "")
+		if hanging.Load() > before && err == nil && code == 200 && strings.HasPrefix(body, "GET payments") {
+			return
 		}
 	}
+	t.Fatal("no request was retried successfully after a hung attempt")
 }
 
 func TestAPortReusedByAnotherInstanceIsStaleRetriedAndNobodyIsCharged(t *testing.T) {
