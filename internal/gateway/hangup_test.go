@@ -40,9 +40,7 @@ func TestClientDisconnect_CancelsUpstreamRequest(t *testing.T) {
 			g := &cutting{in: make(chan string), cut: make(chan string)}
 			r.serve("hello", 1, g)
 			// No timeout may end the request, so only the disconnect can.
-			ro := route("hello", 1)
-			ro.Limits.FirstByte = time.Hour
-			r.tables.publish(2, ro)
+			r.limitFirstByte(time.Hour)
 			c := r.dial(ask)
 			<-g.in
 			c.Close()

@@ -154,35 +154,28 @@ func TestAGroupThatNobodyPollsIsAnswered504AtTheDeadline(t *testing.T) {
 }
 
 func TestTimeInTheQueueCountsTowardTheFirstByte(t *testing.T) {
-	// The request must leave the queue before its deadline. On a machine that is too slow for
-	// that, repeat with a longer deadline.
-	for limit, dispatched := 300*time.Millisecond, false; !dispatched && !t.Failed(); limit *= 4 {
-		if limit > time.Minute {
-			t.Fatal("the request never reached the instance")
+	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
+		r := newRig(t)
+		g := newGate()
+		h := r.serve("hello", 0, g)
+		r.limitFirstByte(limit)
+		began := time.Now()
+		answer := r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil))
+		time.Sleep(limit / 3)
+		h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(g)}, 1)
+		if got := <-answer; !strings.HasPrefix(got, "504 ") {
+			t.Errorf("response = %q, want 504", got)
 		}
-		t.Run(limit.String(), func(t *testing.T) {
-			r := newRig(t)
-			g := newGate()
-			h := r.serve("hello", 0, g)
-			ro := route("hello", 1)
-			ro.Limits.FirstByte = limit
-			r.tables.publish(2, ro)
-			began := time.Now()
-			answer := r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil))
-			time.Sleep(limit / 3)
-			h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(g)}, 1)
-			if got := <-answer; !strings.HasPrefix(got, "504 ") {
-				t.Errorf("response = %q, want 504", got)
-			}
-			if took := time.Since(began); took < limit {
-				t.Errorf("timed out after %s, before the deadline", took)
-			}
-			if dispatched = len(g.in) > 0; dispatched {
-				<-g.cut
-			}
-			r.leases(0)
-		})
-	}
+		if took := time.Since(began); took < limit {
+			t.Errorf("timed out after %s, before the deadline", took)
+		}
+		if len(g.in) == 0 {
+			return false
+		}
+		<-g.cut
+		r.leases(0)
+		return true
+	})
 }
 
 func TestWhatWaitsFollowsTheTable(t *testing.T) {

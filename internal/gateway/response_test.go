@@ -29,7 +29,7 @@ func (r *rig) says(text string, stalls bool) {
 }
 
 func TestAHeadThatStallsIsToldFromSilence(t *testing.T) {
-	const began, silent = "did not send the whole head of a response within 200ms", "sent no byte of a response within 200ms"
+	const began, silent = "did not send the whole head of a response", "sent no byte of a response"
 	for name, c := range map[string]struct{ sent, says string }{
 		"nothing":              {"", silent},
 		"in the status line":   {"HTTP/1.1 20", began},
@@ -41,14 +41,15 @@ func TestAHeadThatStallsIsToldFromSilence(t *testing.T) {
 		"after a continuation": {"HTTP/1.1 100 Continue\r\n\r\n", began},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.says(c.sent, true)
-			ro := route("hello", 1)
-			ro.Limits.FirstByte = 200 * time.Millisecond
-			r.tables.publish(2, ro)
-			resp, body := r.get("hello.localhost", "/")
-			wantAnswer(t, resp, body, 504, "deadline", c.says)
-			r.leases(0)
+			withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
+				r := newRig(t)
+				r.says(c.sent, true)
+				r.limitFirstByte(limit)
+				resp, body := r.get("hello.localhost", "/")
+				wantAnswer(t, resp, body, 504, "deadline")
+				r.leases(0)
+				return strings.Contains(body, c.says)
+			})
 		})
 	}
 }

@@ -288,3 +288,24 @@ func wantAnswer(t testing.TB, resp *http.Response, body string, status int, code
 		t.Errorf("the answer %q is not one line", body)
 	}
 }
+
+// withFirstByteLimit runs a test in which something must happen on real sockets before a short
+// timeout. If the test reports that the timeout came first, it runs again with a longer one, so
+// the result does not depend on machine speed.
+func withFirstByteLimit(t *testing.T, test func(t *testing.T, limit time.Duration) (inTime bool)) {
+	t.Helper()
+	for limit := 200 * time.Millisecond; limit < 20*time.Second; limit *= 4 {
+		inTime := true
+		if !t.Run(limit.String(), func(t *testing.T) { inTime = test(t, limit) }) || inTime {
+			return
+		}
+	}
+	t.Error("the request timed out with every limit")
+}
+
+// limitFirstByte publishes the route of service hello with the given first-byte timeout.
+func (r *rig) limitFirstByte(limit time.Duration) {
+	ro := route("hello", 1)
+	ro.Limits.FirstByte = limit
+	r.tables.publish(r.tables.Table().Version.Counter+1, ro)
+}

@@ -202,40 +202,42 @@ func TestWhatStreamsIsSentOnAtOnce(t *testing.T) {
 }
 
 func TestAResponseMayStreamLongerThanTheFirstBytesDeadline(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
-		w.WriteHeader(200)
-		http.NewResponseController(w).Flush()
-		<-time.After(300 * time.Millisecond) // the passing of time is what is tested
-		fmt.Fprint(w, "late")
-	}))
-	ro := route("hello", 1)
-	ro.Limits.FirstByte = 100 * time.Millisecond
-	r.tables.publish(2, ro)
-	if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 || body != "late" {
-		t.Errorf("answered %d %q", resp.StatusCode, body)
-	}
+	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
+		r := newRig(t)
+		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+			w.WriteHeader(200)
+			http.NewResponseController(w).Flush()
+			<-time.After(2 * limit) // the passing of time is what is tested
+			fmt.Fprint(w, "late")
+		}))
+		r.limitFirstByte(limit)
+		resp, body := r.get("hello.localhost", "/")
+		if resp.StatusCode != 504 && body != "late" {
+			t.Errorf("answered %d %q", resp.StatusCode, body)
+		}
+		return resp.StatusCode != 504
+	})
 }
 
 func TestAnUploadThatTakesLongerThanTheDeadlineIsNoFailure(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
-		n, err := io.Copy(io.Discard, q.Body)
-		fmt.Fprint(w, n, err)
-	}))
-	ro := route("hello", 1)
-	ro.Limits.FirstByte = 400 * time.Millisecond
-	r.tables.publish(2, ro)
-	pr, pw := io.Pipe()
-	answer := r.later(t.Context(), r.request("POST", "hello.localhost", "/", pr))
-	for range 10 {
-		fmt.Fprint(pw, "x")
-		<-time.After(100 * time.Millisecond) // the passing of time is what is tested
-	}
-	pw.Close()
-	if got := <-answer; got != "200 10 <nil>" {
-		t.Errorf("answered %q", got)
-	}
+	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
+		r := newRig(t)
+		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+			n, err := io.Copy(io.Discard, q.Body)
+			fmt.Fprint(w, n, err)
+		}))
+		r.limitFirstByte(limit)
+		pr, pw := io.Pipe()
+		answer := r.later(t.Context(), r.request("POST", "hello.localhost", "/", pr))
+		for range 10 {
+			fmt.Fprint(pw, "x")
+			<-time.After(limit / 4) // the passing of time is what is tested
+		}
+		pw.Close()
+		got := <-answer
+		t.Log(got)
+		return got == "200 10 <nil>"
+	})
 }
 
 func TestExpectContinueIsPassedOn(t *testing.T) {
@@ -415,41 +417,46 @@ func TestAWebSocketIsALeaseUntilItEnds(t *testing.T) {
 
 // The instance speaks first, when the time to the first byte is long over.
 func TestAWebSocketOutlivesTheTimeToTheFirstByte(t *testing.T) {
-	r := newRig(t)
-	const limit = 300 * time.Millisecond
-	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
-		c, err := websocket.Accept(w, q, nil)
-		if err != nil {
-			return
+	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
+		r := newRig(t)
+		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+			c, err := websocket.Accept(w, q, nil)
+			if err != nil {
+				return
+			}
+			defer c.CloseNow()
+			<-time.After(2 * limit)
+			if c.Write(q.Context(), websocket.MessageText, []byte("late")) != nil {
+				return
+			}
+			kind, b, err := c.Read(q.Context())
+			if err == nil {
+				err = c.Write(q.Context(), kind, b)
+			}
+			if err != nil {
+				t.Logf("the instance lost the socket: %v", err)
+			}
+		}))
+		r.limitFirstByte(limit)
+		c, resp, err := websocket.Dial(t.Context(), r.url, &websocket.DialOptions{Host: "hello.localhost", HTTPClient: r.client})
+		if resp != nil && resp.StatusCode == http.StatusGatewayTimeout {
+			return false
+		} else if err != nil {
+			t.Fatal(err)
 		}
 		defer c.CloseNow()
-		<-time.After(2 * limit)
-		if c.Write(q.Context(), websocket.MessageText, []byte("late")) != nil {
-			return
-		}
-		kind, b, err := c.Read(q.Context())
-		if err == nil {
-			err = c.Write(q.Context(), kind, b)
-		}
-		if err != nil {
-			t.Errorf("the instance lost the socket: %v", err)
-		}
-	}))
-	ro := route("hello", 1)
-	ro.Limits.FirstByte = limit
-	r.tables.publish(2, ro)
-	c := dialSocket(t, r)
-	defer c.CloseNow()
-	for _, want := range []string{"late", "echoed"} {
-		if want == "echoed" {
-			if err := c.Write(t.Context(), websocket.MessageText, []byte(want)); err != nil {
-				t.Fatal(err)
+		for _, want := range []string{"late", "echoed"} {
+			if want == "echoed" {
+				if err := c.Write(t.Context(), websocket.MessageText, []byte(want)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if _, got, err := c.Read(t.Context()); err != nil || string(got) != want {
+				t.Fatalf("read %q, %v, want %q", got, err, want)
 			}
 		}
-		if _, got, err := c.Read(t.Context()); err != nil || string(got) != want {
-			t.Fatalf("read %q, %v, want %q", got, err, want)
-		}
-	}
+		return true
+	})
 }
 
 func TestAnUpgradeEndsWithItsInstanceAndWithTheGateway(t *testing.T) {

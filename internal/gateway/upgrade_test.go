@@ -39,11 +39,10 @@ func TestAnUpgradeThatIsNotAnsweredEndsWhenTheFirstByteIsDue(t *testing.T) {
 					}
 				}
 			})}, 1)
-			ro := route("hello", 1)
-			ro.Limits.FirstByte = 200 * time.Millisecond
-			r.tables.publish(1, ro)
+			r.tables.publish(1, route("hello", 1))
 			h.synced()
 			for range 2 {
+				r.limitFirstByte(200 * time.Millisecond)
 				c := r.dial("GET / HTTP/1.1\r\nHost: hello.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 				br := bufio.NewReader(c)
 				resp, err := http.ReadResponse(br, nil)
@@ -59,6 +58,7 @@ func TestAnUpgradeThatIsNotAnsweredEndsWhenTheFirstByteIsDue(t *testing.T) {
 				}
 				wantAnswer(t, resp, string(b), http.StatusGatewayTimeout, "deadline", "200ms")
 				r.leases(0)
+				r.limitFirstByte(time.Minute)
 				if _, body := r.get("hello.localhost", "/"); body != "ok" {
 					t.Errorf("the next was answered %q", body)
 				}
