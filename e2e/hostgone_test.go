@@ -42,7 +42,7 @@ func TestWhatAHostThatIsGoneForGoodRanIsPlacedOnTheOtherWithItsCapacity(t *testi
 
 	c.more(200) // by those of the other
 	eventually(t, "four instances are live on the host that is left", func() bool { return len(on("h1")) == 4 })
-	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "on h2: host-unreachable") {
+	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "on h2 (leaving): host-unreachable") {
 		t.Errorf("what it last said is not told from what is heard:\n%s", out)
 	}
 	if out := p.must("events", "hello").stdout; !strings.Contains(out, "lost is host h2") {
