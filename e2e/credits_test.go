@@ -117,7 +117,7 @@ func (c *crowd) end() {
 			t.Errorf("%s: instance %s had %d requests in flight at most, expected %d", c.service, i.ID, n, c.concurrency)
 		}
 	}
-	door := c.ways()[0]
+	door := c.ways()[1] // the first gateway has been retired
 	for n := range c.concurrency * c.instances {
 		defer c.hold(door, c.service, n+1)()
 	}
