@@ -10,6 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/resolver"
 
 	"github.com/jackc/pgx/v5"
 
@@ -260,4 +263,54 @@ func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) 
 	}
 	ready(t, opsA, 200)
 	ready(t, opsB, 200)
+}
+
+// TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader: the two
+// share a PostgreSQL, and the one that stands by is asked.
+func TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader(t *testing.T) {
+	t.Parallel()
+	server := postgrestest.Start(t)
+	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	dataA, dataB := folder(t), folder(t)
+	a := run(t, controlOn(plane), dataA)
+	atA := a.waitFor(controlLine)[1]
+	atB := run(t, controlOn(plane), dataB).waitFor(controlLine)[1]
+	stolen, other := callerAt(t, dataA, "stolen"), callerAt(t, dataB, "other")
+	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
+	defer cancel()
+	r, err := resolver.Open(ctx, resolver.Config{StateDir: t.TempDir(), Services: []string{"pay"}, Plane: []string{atA, atB}, Identity: stolen, FirstView: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if err := until(ctx, func() bool { return r.Status().Connected }); err != nil {
+		t.Fatal("it never subscribed at the leader")
+	}
+
+	if code, out, errs := fairlead(t, dataB, "identity", "revoke", "stolen"); code != 0 {
+		t.Fatalf("asked of the standby: exit %d: %s%s", code, out, errs)
+	}
+	if err := until(ctx, func() bool { return !r.Status().Connected }); err != nil {
+		t.Error("its stream at the leader goes on")
+	}
+	for _, at := range []string{atB, atA} {
+		refuses(t, ctx, at, stolen)
+		if code, _, errs := fairlead(t, t.TempDir(), "--api", at, "identity", "renew", stolen); code == 0 || !strings.Contains(errs, "refused") {
+			t.Errorf("its renewal at %s: exit %d: %s", at, code, errs)
+		}
+	}
+	if code, _, errs := fairlead(t, dataA, "identity", "caller", "stolen", "--out", filepath.Join(t.TempDir(), "x"), "--again"); code == 0 || !strings.Contains(errs, "was revoked") {
+		t.Errorf("given anew by the other control: exit %d: %s", code, errs)
+	}
+	if err := subscribeOnce(ctx, atA, other); err != nil {
+		t.Errorf("another caller is refused: %v", err)
+	}
+
+	stopped(t, a)
+	if err := until(ctx, func() bool { return subscribeOnce(ctx, atB, other) == nil }); err != nil {
+		t.Error("the other control never serves another caller")
+	}
+	refuses(t, ctx, atB, stolen)
+	anew := run(t, controlOn(plane), dataA).waitFor(controlLine)[1]
+	refuses(t, ctx, anew, stolen)
 }
