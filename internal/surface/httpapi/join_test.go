@@ -87,7 +87,7 @@ func TestATokenOfAnotherRoleIsNotSpent(t *testing.T) {
 func TestAHostIsGivenTheIdentityOfWhatItWasAssignedAndNothingElse(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.put(service.KindRevision, "web-00001", service.Revision{Name: "web-00001", Service: "web", Slots: []service.Slot{{ID: "web-00001.0", Host: "h1"}}})
-w.put(service.KindRevision, "web-00002", service.Revision{Name: "web-00002", Service: "web", Leaving: []service.Slot{{ID: "web-00002.0", Host: "h2"}}})
+		w.put(service.KindRevision, "web-00002", service.Revision{Name: "web-00002", Service: "web", Leaving: []service.Slot{{ID: "web-00002.0", Host: "h2"}}})
 		w.put(service.KindRevision, "web-api-00001", service.Revision{Name: "web-api-00001", Service: "web-api", Slots: []service.Slot{{ID: "web-api-00001.0", Host: "h2"}}})
 		for _, c := range []struct {
 			role          identity.Role
