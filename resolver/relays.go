@@ -106,6 +106,23 @@ func (h *Views) sentAway(p *pb.FollowRefusal) error {
 	return r
 }
 
+// redirectToLeader returns a redirect if address is a relay and ViewsConfig.Leader names a leader.
+func (h *Views) redirectToLeader(address string) error {
+	if h.cfg.Leader == nil {
+		return nil
+	}
+	h.mu.Lock()
+	isRelay := slices.Contains(h.doors.Relays, address)
+	h.mu.Unlock()
+	if !isRelay {
+		return nil
+	}
+	if leader := h.cfg.Leader(); leader != "" {
+		return refusal{reason: "the control plane is reachable again", leader: leader, others: []string{leader}}
+	}
+	return nil
+}
+
 // addresses to subscribe at, in order. Relays are ordered by a hash of this
 // subscriber and each of them, so that subscribers are shared out among them.
 func (h *Views) addresses() []string {

@@ -34,6 +34,9 @@ type ViewsConfig struct {
 	Controls []string
 	// Relays says whether the relays that the plane names are subscribed at too.
 	Relays Relays
+	// Leader, if set, returns the address of the control-plane leader while the application is
+	// connected to it, and otherwise "". The subscription then moves from a relay to that address.
+	Leader func() string
 	// Passer passes views on; nil for everyone but a relay.
 	Passer Passer
 	// Dial has the credentials for them.

@@ -205,7 +205,14 @@ func (s *viewSession) receive(ctx context.Context) error {
 		return err
 	}
 	s.watch.Reset(admission)
+	began := time.Now()
 	for welcomed := false; ; {
+		// Stay long enough to receive the relay's views, in case the leader rejects the stream.
+		if time.Since(began) > settled {
+			if err := s.h.redirectToLeader(s.address); err != nil {
+				return err
+			}
+		}
 		m, err := s.stream.Recv()
 		if err != nil {
 			return err

@@ -99,14 +99,16 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
 	g.tables.held = g.holder
+	leader := func() string { return g.holder.Status().Control }
 	g.views.Views, err = resolver.OpenViews(resolver.ViewsConfig{
 		Name: cfg.name, Session: session, Library: "fairlead gateway " + p.Version, Folder: filepath.Join(folder, "views"),
-		Controls: cfg.controls, Relays: resolver.RelaysLast, Dial: toControl(g.keys, cfg.controls, identity.Relay), Calls: g.gateway.Calls, Log: p.log,
+		Controls: cfg.controls, Relays: resolver.RelaysLast, Leader: leader,
+		Dial: toControl(g.keys, cfg.controls, identity.Relay), Calls: g.gateway.Calls, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
-	g.reports = gateway.Reports{Control: func() string { return g.holder.Status().Control }, Dial: toControl(g.keys, cfg.controls), Alone: g.alone, Zone: cfg.zone}
+	g.reports = gateway.Reports{Control: leader, Dial: toControl(g.keys, cfg.controls), Alone: g.alone, Zone: cfg.zone}
 	g.trust = p.newTrust(&trust{
 		role: identity.Gateway, name: cfg.name, keys: g.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint,
 		connected: func() bool { return g.holder.Status().Connected },

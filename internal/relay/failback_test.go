@@ -1,0 +1,51 @@
+package relay_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/fairlead-platform/fairlead/resolver"
+)
+
+func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := &wires{at: map[string]*bufconn.Listener{}, floor: 50}
+		c := network.controlling(t, "control", first)
+		r := network.relaying(t, "relay", t.TempDir(), c.address)
+		until(t, "control knows the relay", func() bool { return len(c.Doors().Relays) == 1 })
+
+		var leader atomic.Value
+		leader.Store("")
+		gateway, err := resolver.OpenViews(resolver.ViewsConfig{
+			Name: "gw", Folder: t.TempDir(), Controls: []string{c.address},
+			Relays: resolver.RelaysLast, Leader: func() string { return leader.Load().(string) },
+			Dial: network.dial("gateway", "gw"), Authenticated: func(*peer.Peer) bool { return true },
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() { done <- gateway.Run(ctx) }()
+		defer func() { cancel(); <-done }()
+		until(t, "the gateway is connected", gateway.Connected)
+
+		c.stop()
+		time.Sleep(time.Minute)
+		if n := r.Server().Connected(); n != 1 {
+			t.Fatalf("the relay has %d subscribers during the outage, want 1", n)
+		}
+		c = network.controlling(t, "control", second)
+		leader.Store(c.address)
+		time.Sleep(15 * time.Second)
+		if atControl, atRelay := c.Connected(), r.Server().Connected(); atControl != 1 || atRelay != 0 {
+			t.Errorf("control has %d subscribers and the relay %d, want 1 and 0", atControl, atRelay)
+		}
+	})
+}
