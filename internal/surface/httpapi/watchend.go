@@ -38,13 +38,13 @@ func (f *follower) steps(r saga.Record) []*fairleadv1.StepProgress {
 // end says how the generation ended, or nil while it goes on.
 func (f *follower) end(r saga.Record, known bool) *fairleadv1.DeploymentEnd {
 	d, c := f.desired.value, f.catalog.value
-	if known && (r.Generation == f.generation || f.desired.value.BlockedBy(r)) {
+	if known && (r.Generation == f.generation || f.desired.exists && d.BlockedBy(r)) {
 		if e := f.sagaEnd(r); e != nil {
 			return e
 		}
 	}
-	if c.Latest == "" && d.BlockedBy(f.lastFailed) {
-		return f.sagaEnd(f.lastFailed) // there is no serving revision to apply the change to
+	if f.desired.exists && c.Latest == "" && d.BlockedBy(f.lastFailed) {
+		return f.blockedBy(f.lastFailed)
 	}
 	if acted, ok := f.settled(); ok {
 		return f.ended("done", acted, acted.Held)
@@ -132,6 +132,15 @@ func (f *follower) failed(r saga.Record, hint string) *fairleadv1.DeploymentEnd 
 	if r.State == saga.Waiting {
 		e.RetryAt = timestamp(f.api.dueAt(r).RetryAt)
 	}
+	return e
+}
+
+// blockedBy ends a change that has no revision to apply to because the earlier deploy r failed.
+func (f *follower) blockedBy(r saga.Record) *fairleadv1.DeploymentEnd {
+	e := f.sagaEnd(r)
+	e.Revision, e.Step, e.LastLines = "", "", nil
+	e.Reason = fmt.Sprintf("the change is saved but has no effect yet, because the earlier deploy "+
+		"of %s failed (%s)", r.Subject, r.Code)
 	return e
 }
 
