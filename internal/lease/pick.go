@@ -22,43 +22,53 @@ func (q *Queue) randomBelow(n uint64) uint64 {
 // the same instance every time and get it ejected.
 func (q *Queue) pick(avoid *Instance) *Instance {
 	for r := range rank(ranks) {
-		in := q.pickByLoad(r, avoid)
-		if in == nil {
-			continue
+		if in := q.pickInRank(r, avoid); in != nil {
+			return in
 		}
-		// Fast failures keep an instance idle, so its load would attract the next failure too.
-		if rec := q.records[in.ID]; rec != nil && rec.rate() >= loadBlindRate {
-			return q.draw(func(in *Instance) bool { return in.available(r, avoid) })
-		}
-		return in
 	}
 	return avoid
 }
 
-// pickByLoad returns the least busy instance of a rank, or nil if none is available. An instance
-// with reduced weight gets only its share of the requests, however idle it is.
-func (q *Queue) pickByLoad(r rank, avoid *Instance) *Instance {
-	if !q.uneven {
-		// No instance is less busy than an idle one, which usually saves the scan.
-		if in := q.open[q.randomBelow(uint64(len(q.open)))]; in.inUse == 0 && in.available(r, avoid) {
-			return in
-		}
+// pickInRank draws an instance at random, and replaces a busy one with the least busy one. An
+// instance with reduced weight gets only its share of the requests, however idle it is. The result
+// is nil if no instance of the rank is available.
+func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
+	drawn, highest := q.candidate(r)
+	if drawn == nil {
+		return nil
+	}
+	reduced := drawn.weight < highest
+	usable := drawn.available(r, avoid) && (!reduced || drawn.inUse < drawn.most())
+	if usable && (reduced || drawn.inUse == 0) {
+		return drawn
+	}
+	least := q.leastBusy(r, highest, avoid)
+	if least == nil {
 		return q.leastBusy(r, 0, avoid)
 	}
-	highest := 0
+	if rec := q.records[least.ID]; rec == nil || rec.rate() < loadBlindRate {
+		return least
+	}
+	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep
+	// the first draw if possible: a second one would distort the shares.
+	if usable {
+		return drawn
+	}
+	return q.draw(func(in *Instance) bool { return in.weight == highest && in.available(r, avoid) })
+}
+
+// candidate returns a random instance, regardless of load, and the highest weight in the rank.
+func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
+	if !q.uneven {
+		drawn = q.open[q.randomBelow(uint64(len(q.open)))]
+		return drawn, drawn.weight
+	}
 	for _, in := range q.open {
 		if in.rank == r {
 			highest = max(highest, in.weight)
 		}
 	}
-	in := q.draw(func(in *Instance) bool { return in.rank == r })
-	if in != nil && in.weight < highest && in.inUse < in.most() && in.available(r, avoid) {
-		return in
-	}
-	if in = q.leastBusy(r, highest, avoid); in != nil {
-		return in
-	}
-	return q.leastBusy(r, 0, avoid)
+	return q.draw(func(in *Instance) bool { return in.rank == r }), highest
 }
 
 // leastBusy returns the least busy available instance of at least minWeight. Ties are broken at

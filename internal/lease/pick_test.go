@@ -72,3 +72,21 @@ func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
 		}
 	}
 }
+
+// Outlier detection and trials need results from the instances that have been failing.
+func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
+	for _, weight := range []int{100, 500, 1000} {
+		for _, held := range []int{1, 2, 8} {
+			q := benchQueue(4, 100)
+			q.Consider(map[string]lease.Standing{"i000": {Weight: weight}})
+			q.Judge(map[string]lease.Seen{"i000": {Failed: 20}}, false, 0)
+			got, want := spread(q, 20_000, held)["i000"], 20_000*weight/(3000+weight)
+			if weight == 1000 && held > 1 {
+				want = min(want, max(got, want/2)) // load may divert requests while it is busy
+			}
+			if got < want*85/100 || got > want*115/100 {
+				t.Errorf("weight %d, %d held: %d requests, want about %d", weight, held, got, want)
+			}
+		}
+	}
+}
