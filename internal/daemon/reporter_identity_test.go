@@ -1,0 +1,22 @@
+package daemon
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/identity"
+)
+
+func TestReporting_ServiceIsOneIdentityAcrossHosts(t *testing.T) {
+	for _, name := range []string{"cart", "search"} {
+		for _, host := range []string{"", "h1", "h2"} {
+			peer := identity.Peer{
+				ID:     identity.ID{TrustDomain: "test", Role: identity.Service, Name: name},
+				HeldBy: host, Serial: name + host,
+			}
+			got, err := reporting(identity.ContextWithPeer(t.Context(), peer))
+			if want := "service/" + name; got != want || err != nil {
+				t.Errorf("on host %q: identity is %q (%v), want %q", host, got, err, want)
+			}
+		}
+	}
+}
