@@ -19,8 +19,8 @@ const (
 )
 
 // blocker returns the first rule that prevents ejection by outcomes.
-func (l *look) blocker(c *Terms, s *State) Blocker {
-	enough := l.sufficient || l.accumulated || s.TrialSince != 0 && l.count >= trialResults
+func (l *look) blocker(c *Terms) Blocker {
+	enough := l.sufficient || l.accumulated
 	switch {
 	case min(l.failed, l.failedLately) < c.OutByOutcomes:
 		return BelowThreshold
@@ -51,7 +51,7 @@ func (s *State) Blocker(c *Terms, now int64) Blocker {
 	if !s.Verdict.in(s.Rule) || l.callersSilent || l.failed < minReportedRate {
 		return NotBlocked
 	}
-	return l.blocker(c, s)
+	return l.blocker(c)
 }
 
 func (b Blocker) describe(c *Terms, l *look) string {

@@ -60,7 +60,7 @@ func (c *Terms) byOutcomes(fails Permille) int {
 	for i := range int64(horizon) {
 		now, bad := horizon+i+1, uint32(fails)*rate/1000
 		s.Outcomes.see(c, Outcomes{OK: rate - bad, Failed: bad, Compared: rate, PeerResults: rate, Reporters: 3, Hurt: 3}, now)
-		if l := s.look(c, now); slices.Contains([]Blocker{NotBlocked, ProbesRequired}, l.blocker(c, &s)) {
+		if l := s.look(c, now); slices.Contains([]Blocker{NotBlocked, ProbesRequired}, l.blocker(c)) {
 			return int(i) + 1
 		}
 	}

@@ -83,13 +83,13 @@ func (e *Episode) exceedsBaseline(s Sample, z uint64) bool {
 
 // corroborated reports whether the evidence holds without the workload identity that reported the
 // most failures. Counting reporters would not do: any stray error would confirm a false report.
-func (e *Episode) corroborated(c *Terms) bool {
+func (e *Episode) corroborated(c *Terms, z uint64) bool {
 	i := slices.IndexFunc(e.Sources, func(s Source) bool { return !s.isGateway() })
 	if i < 0 {
 		return true
 	}
 	rest := e.minus(e.Sources[i].Sample)
-	return rest.failureRate() >= c.In && e.exceedsBaseline(rest, corroborationZ)
+	return rest.failureRate() >= c.In && e.exceedsBaseline(rest, z)
 }
 
 func (e *Episode) sources() Sources {

@@ -189,7 +189,8 @@ func (s *State) next(c *Terms, l *look, now int64) string {
 	case s.Verdict == Ineligible:
 		return fmt.Sprintf("another %d s in which nothing speaks against it", max(s.CleanSince+int64(c.ReturnAfter), s.Quarantine.Until)-now)
 	case s.Rule == Trial:
-		return fmt.Sprintf("%d results below %s failing, or %d s without", trialResults, percent(c.In), trialLength)
+		return fmt.Sprintf("%d successful requests (%d so far) without failing more than its peers, "+
+			"or %d s without requests to the service", trialSuccesses, s.TrialOK, s.trialIdleWait())
 	case s.Verdict == Unknown:
 		return "any sample of any class"
 	case !s.Settled(c):

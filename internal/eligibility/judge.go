@@ -8,6 +8,9 @@ type Terms struct {
 	// Began is the tick with which the present leader began to listen. Who is silent
 	// may not have found it yet.
 	Began int64
+	// LastTraffic is the last tick with request results for any instance of the service.
+	LastTraffic int64
+
 	decay decay
 	steps []Permille // at least two, the last is whole
 }
@@ -21,11 +24,7 @@ func Prepare(c Contract) *Terms {
 	return t
 }
 
-const (
-	trialResults = 10 // from which a trial is judged
-	trialLength  = 60 // seconds, after which it has passed if nobody called
-	outcomeWait  = 2  // seconds in which callers of a busy instance would notice a closed port
-)
+const outcomeWait = 2 // seconds in which callers of a busy instance would notice a closed port
 
 // Change is a transition: what the verdict was, and what it is.
 type Change struct {
@@ -53,6 +52,7 @@ func (s *State) Judge(c *Terms, f Facts, now int64) (ch Change, changed bool, du
 	}
 	l := s.look(c, now)
 	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &l, now)
+	s.NeedsTrial = s.NeedsTrial || ch.Rule == FailingCallers
 	was, is := ch.From.in(ch.FromRule), ch.To.in(ch.Rule)
 	if was != is && ch.FromRule.ByEvidence() && ch.Rule.ByEvidence() && s.flap(now) {
 		s.quarantine(now)
@@ -166,7 +166,7 @@ func (s *State) against(c *Terms, l *look, now int64) (Rule, bool) {
 		return SaysUnready, true
 	case !l.selfSilent && s.Self.Down:
 		return DependencyDown, true
-	case l.blocker(c, s) == NotBlocked:
+	case l.blocker(c) == NotBlocked:
 		return FailingCallers, true
 	case l.failing(c, s) && !s.contested() && (c.probesDecide() || l.callersAgree(c)):
 		return FailingProbes, true
@@ -205,8 +205,8 @@ func (s *State) comeBack(c *Terms, l *look, now int64) (Verdict, Rule, Permille)
 	if now-s.CleanSince < int64(c.ReturnAfter) || s.quarantined(now) {
 		return s.stay(now)
 	}
-	if c.Profile.Outcomes && s.removedByCallers() {
-		s.TrialSince = now
+	if c.Profile.Outcomes && (s.NeedsTrial || s.removedByCallers()) {
+		s.TrialSince, s.TrialOK = now, 0
 		s.Outcomes.forget(now)
 		return Degraded, Trial, 1000
 	}
@@ -249,10 +249,10 @@ func (s *State) clean(c *Terms, l *look) bool {
 // strongly enough to put it out.
 func (s *State) serve(c *Terms, l *look, now int64) (Verdict, Rule, Permille) {
 	if s.TrialSince != 0 {
-		if now-s.TrialSince < trialLength && (l.count < trialResults || l.failed >= c.In) {
+		if !s.trialPassed(c, now) {
 			return Degraded, Trial, 1000
 		}
-		s.TrialSince, s.StepSince = 0, now
+		s.TrialSince, s.NeedsTrial, s.StepSince = 0, false, now
 	}
 	dependent := Permille(1000)
 	if !l.selfSilent {

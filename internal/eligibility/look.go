@@ -51,21 +51,27 @@ func (s *State) look(c *Terms, now int64) look {
 	l.compared = s.Outcomes.Compared > 0 && 2*s.Outcomes.Compared >= s.Outcomes.Results
 	l.quorum = l.hurt != 0 && 4*l.hurt.Count() >= l.reporters.Count()
 	l.failedLately = l.failed
-	if e := s.Outcomes.Episode; e != nil {
-		l.addEpisode(c, e, s.Outcomes.Last)
+	if s.Outcomes.Episode != nil {
+		l.addEpisode(c, s)
 	}
 	l.worse = l.failed - min(l.siblings, l.failed)
 	return l
 }
 
-// addEpisode adds the findings of an episode whose latest results are from the tick last.
-func (l *look) addEpisode(c *Terms, e *Episode, last int64) {
-	l.significant, l.corroborated = e.exceedsBaseline(e.Sample, outlierZ), e.corroborated(c)
+// addEpisode adds the findings of the instance's episode.
+func (l *look) addEpisode(c *Terms, s *State) {
+	e := s.Outcomes.Episode
+	enough := s.Outcomes.Last-e.Start >= window && e.Results >= uint64(c.Sufficient/lowTrafficDivisor)
+	var discount uint64
+	if s.TrialSince != 0 {
+		enough, discount = e.Failed >= trialFailures, trialZDiscount
+	}
+	l.significant = e.exceedsBaseline(e.Sample, outlierZ-discount)
+	l.corroborated = e.corroborated(c, corroborationZ-discount)
 	if len(e.Sources) > 0 && e.Sources[0].isGateway() { // a gateway represents many clients
 		l.quorum = true
 	}
-	l.accumulated = !l.callersSilent && !l.sufficient && l.count > 0 &&
-		last-e.Start >= window && e.Results >= uint64(c.Sufficient/lowTrafficDivisor)
+	l.accumulated = !l.callersSilent && !l.sufficient && l.count > 0 && enough
 	if l.accumulated {
 		l.failed = e.failureRate()
 	}
@@ -199,7 +205,7 @@ func (s *State) due(c *Terms, now int64) int64 {
 	}
 	at(s.Quarantine.Until)
 	if s.TrialSince != 0 {
-		at(s.TrialSince + trialLength)
+		at(s.trialIdleAt(c))
 	}
 	if c.Ramp > 0 && s.Verdict != Ineligible && !s.Settled(c) {
 		at(s.StepSince + c.pace())

@@ -23,6 +23,9 @@ type State struct {
 	TrialSince int64 // when its trial began; 0 is none
 	StepSince  int64 // of the ramp
 
+	NeedsTrial bool   `json:",omitempty"` // ejected by outcomes, and no trial has passed since
+	TrialOK    uint32 `json:",omitempty"` // successes in the latest trial, up to trialSuccesses
+
 	Flaps      [flapsKept]int64 // ticks of the last changes by evidence, the oldest first
 	Quarantine Quarantine
 }
@@ -105,6 +108,9 @@ func (s *State) see(c *Terms, e Evidence, now int64) {
 	for _, o := range e.Outcomes {
 		if c.Profile.Outcomes {
 			s.Outcomes.see(c, o, now)
+			if s.TrialSince != 0 {
+				s.TrialOK += min(o.OK, trialSuccesses-s.TrialOK)
+			}
 		}
 	}
 	if e.Charged != nil && c.Profile.Outcomes {

@@ -86,8 +86,9 @@ func (e *Evaluator) SetService(name string, c eligibility.Contract, g view.Guard
 	if s.profiled == 0 || s.terms.Profile != c.Profile {
 		s.profiled = e.now
 	}
+	lastTraffic := s.terms.LastTraffic
 	s.terms, s.assembler.Policy = eligibility.Prepare(c), g
-	s.terms.Name, s.terms.Began = e.Prober, e.began
+	s.terms.Name, s.terms.Began, s.terms.LastTraffic = e.Prober, e.began, lastTraffic
 	for _, x := range s.instances {
 		e.schedule(x.row.Handle, x, e.now+1)
 	}
@@ -296,6 +297,9 @@ func (e *Evaluator) Fold(t evidence.Tick) (out []Transition) {
 	for i := range t.Rows {
 		h := t.Rows[i].Instance
 		if x := e.instances.Get(h); x != nil {
+			if terms := x.of.terms; terms.Profile.Outcomes && len(t.Rows[i].Outcomes) > 0 {
+				terms.LastTraffic = t.Number
+			}
 			out = e.judge(h, x, t.Rows[i].Evidence, out)
 		}
 	}

@@ -31,6 +31,10 @@ type simulation struct {
 	noProbes  bool
 	ejected   map[int]int // the second of each instance's first ejection
 	degraded  map[int]bool
+
+	trialStart   map[int]int
+	failedTrials []int // durations in seconds
+	passedTrials int
 }
 
 func newSimulation(seed string, size int, clients ...simClient) *simulation {
@@ -39,7 +43,7 @@ func newSimulation(seed string, size int, clients ...simClient) *simulation {
 	s := &simulation{
 		plane: newPlane(size, "a"), clients: clients, size: size,
 		random:  rand.New(rand.NewPCG(h.Sum64(), 0)),
-		ejected: map[int]int{}, degraded: map[int]bool{},
+		ejected: map[int]int{}, degraded: map[int]bool{}, trialStart: map[int]int{},
 	}
 	for _, c := range clients {
 		s.reporters = append(s.reporters, evidence.NewReporter(c.identity))
@@ -69,6 +73,14 @@ func (s *simulation) advance(seconds int) {
 			i := int(tr.Handle) - 1
 			if tr.To == eligibility.Ineligible && s.ejected[i] == 0 {
 				s.ejected[i] = s.elapsed
+			}
+			switch {
+			case tr.Rule == eligibility.Trial:
+				s.trialStart[i] = s.elapsed
+			case tr.FromRule == eligibility.Trial && tr.To == eligibility.Ineligible:
+				s.failedTrials = append(s.failedTrials, s.elapsed-s.trialStart[i])
+			case tr.FromRule == eligibility.Trial:
+				s.passedTrials++
 			}
 			if tr.Rule == eligibility.FailingSome {
 				s.degraded[i] = true
@@ -140,6 +152,9 @@ func (c simCase) group() string {
 type simResult struct {
 	runs, missed, falseEjections, falseDegradations int
 	delays                                          []int // seconds from onset to ejection
+
+	wrongReadmissions, notReturned int
+	failedTrials                   []int // durations in seconds
 }
 
 // run simulates until the bad instances are ejected, or for two minutes plus the time that 600
@@ -171,6 +186,29 @@ func (c simCase) run(r *simResult) {
 			r.falseDegradations++
 		}
 	}
+	if len(s.ejected) > 0 {
+		c.runTrials(s, r)
+	}
+}
+
+// runTrials lets the ejected instances fail for a while longer, and then repairs them.
+func (c simCase) runTrials(s *simulation, r *simResult) {
+	s.advance(120 + int(200/c.rate))
+	r.wrongReadmissions += s.passedTrials
+	r.failedTrials = append(r.failedTrials, s.failedTrials...)
+	for i := range s.clients {
+		s.clients[i].failure = failFirst(0, 0, 0)
+	}
+	deadline := s.elapsed + 1800 + int(2000/c.rate) // the longest quarantine, then a trial
+	for i := range c.bad {
+		state := &s.instances.Get(uint32(i + 1)).state
+		for state.Verdict != eligibility.Eligible && s.elapsed < deadline {
+			s.advance(10)
+		}
+		if state.Verdict != eligibility.Eligible {
+			r.notReturned++
+		}
+	}
 }
 
 type simGrid struct {
@@ -196,7 +234,8 @@ func (g simGrid) cases() (all []simCase) {
 	return all
 }
 
-// check logs the grid's figures. It fails on any false ejection or unexpected miss.
+// check logs the grid's figures. It fails on any false ejection or unexpected miss, if an instance
+// that always fails passes a trial, and if a repaired instance does not return.
 func (g simGrid) check(t *testing.T) {
 	t.Helper()
 	results := map[string]*simResult{}
@@ -212,6 +251,12 @@ func (g simGrid) check(t *testing.T) {
 		if n := r.falseEjections - before.falseEjections; n > 0 {
 			t.Errorf("%+v: %d false ejections", c, n)
 		}
+		if n := r.wrongReadmissions - before.wrongReadmissions; n > 0 && c.failure == 1 {
+			t.Errorf("%+v: %d wrong readmissions", c, n)
+		}
+		if n := r.notReturned - before.notReturned; n > 0 {
+			t.Errorf("%+v: %d repaired instances did not return", c, n)
+		}
 		if n := r.missed - before.missed; n > 0 && !c.mayMiss() {
 			t.Errorf("%+v: %d missed", c, n)
 		}
@@ -224,6 +269,11 @@ func (g simGrid) check(t *testing.T) {
 		if n := len(r.delays); n > 0 {
 			slices.Sort(r.delays)
 			line += fmt.Sprintf(", p50 %d s, p99 %d s", r.delays[n/2], r.delays[n*99/100])
+		}
+		if n := len(r.failedTrials); n > 0 {
+			slices.Sort(r.failedTrials)
+			line += fmt.Sprintf("; %d of %d trials wrongly passed, the others failed after p50 %d s",
+				r.wrongReadmissions, r.wrongReadmissions+n, r.failedTrials[n/2])
 		}
 		t.Log(line)
 	}
