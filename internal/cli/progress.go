@@ -32,7 +32,7 @@ type following struct {
 // deletion for the end of everything.
 func (f following) kind() string {
 	switch f.verb {
-	case "scale", "restart", "pause", "resume", "abort":
+	case "scale", "restart", "traffic", "pause", "resume", "abort":
 		return f.verb
 	}
 	return ""

@@ -62,3 +62,25 @@ func TestScale_ReportsTheFailedFirstDeploy(t *testing.T) {
 		t.Errorf("exit code %d, want a CrashLoop failure:\n%s", code, out)
 	}
 }
+
+func TestDeploy_ExclusiveIsRefusedWhileTrafficIsPinned(t *testing.T) {
+	p := newPlaneFor(t)
+	p.must(t, "automatic", "on")
+	for _, step := range []struct {
+		line string
+		code int
+	}{
+		{"deploy hello --handover exclusive -- one", ExitDone},
+		{"deploy hello -- two", ExitDone},
+		{"rollback hello", ExitDone},
+		{"deploy hello -- three", ExitRefused},
+		{"deploy hello --handover= -- three", ExitRefused},
+		{"deploy hello --instances 2", ExitDone}, // creates no revision
+		{"traffic hello LATEST=100", ExitDone},
+		{"deploy hello -- three", ExitDone},
+	} {
+		if code, out, errs := p.run(strings.Fields(step.line)...); code != step.code {
+			t.Fatalf("%s: exit code %d, want %d\n%s%s", step.line, code, step.code, out, errs)
+		}
+	}
+}

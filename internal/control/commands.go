@@ -189,8 +189,10 @@ type watch struct {
 	unevaluated func(instance string) bool
 	// unreachable holds the hosts that were unreachable at any time during the wait.
 	unreachable map[string]bool
-	// firstRestarts holds each slot's restart count when first seen. Nil disables crash loop detection.
+	// firstRestarts holds each slot's restart count when first seen.
 	firstRestarts map[string]int
+	// exitedAt holds when each instance was first seen to have exited.
+	exitedAt map[string]time.Time
 }
 
 type livesSince struct {
@@ -202,6 +204,7 @@ func newWatch(dwell time.Duration, rev service.Revision, round int32) *watch {
 	return &watch{
 		dwell: dwell, rev: rev, round: round,
 		since: map[string]livesSince{}, lines: map[string][]string{}, unreachable: map[string]bool{},
+		firstRestarts: map[string]int{}, exitedAt: map[string]time.Time{},
 	}
 }
 
@@ -314,11 +317,9 @@ func failure(code saga.Code, format string, args ...any) *saga.Failure {
 // maxRestarts is how often an instance may be restarted during a rollout. One more exit fails it.
 const maxRestarts = 3
 
-// failOnCrashLoop ends the wait as soon as an instance exceeds maxRestarts.
-func (w *watch) failOnCrashLoop() *watch {
-	w.firstRestarts = map[string]int{}
-	return w
-}
+// crashLoopDelay detects a crash loop that began before the wait. Hosts delay a restart this long
+// only after more than maxRestarts consecutive exits.
+const crashLoopDelay = 3 * time.Second
 
 // fatal returns a failure if waiting longer is pointless: a host is lost or an instance keeps exiting.
 func (w *watch) fatal(slots []service.Slot, world *service.World) error {
@@ -338,8 +339,9 @@ func (w *watch) fatal(slots []service.Slot, world *service.World) error {
 }
 
 func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
-	i, ok := newest(w.rev.Processes(s.ID, world))
-	if !ok || w.firstRestarts == nil {
+	replaced := func(i service.Instance) bool { return i.Round < w.round }
+	i, ok := newest(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
+	if !ok {
 		return nil
 	}
 	if i.HostError { // failed launches do not count against the release
@@ -350,6 +352,11 @@ func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
 	exits, last := i.Restarts-w.firstRestarts[s.ID], i.Before
 	if i.State == service.InstanceExited {
 		exits, last = exits+1, i.Detail
+		if at, seen := w.exitedAt[i.ID]; !seen {
+			w.exitedAt[i.ID] = time.Now()
+		} else if time.Since(at) >= crashLoopDelay && !i.HostError && !w.unreachable[s.Host] {
+			exits = i.Restarts + 1
+		}
 	}
 	if exits <= maxRestarts {
 		return nil

@@ -190,7 +190,7 @@ func (j *job) ready(ctx context.Context, r *saga.Run) error {
 	rev := j.subject(r).Value
 	// The release gets its full timeout, however long the platform took to place it.
 	limit := rev.Template.ReadyDeadline()
-	if err := j.awaitReady(ctx, r, rev.Slots, j.judged(rev, rev.Round, false).failOnCrashLoop(), limit); err != nil {
+	if err := j.awaitReady(ctx, r, rev.Slots, j.judged(rev, rev.Round, false), limit); err != nil {
 		return err
 	}
 	r.Text("%s live for %s and eligible", plural(len(rev.Slots), "instance"), j.c.cfg.Dwell)

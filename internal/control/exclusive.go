@@ -33,7 +33,9 @@ func (j *job) mayRun(name string, parts []service.CatalogPart) error {
 	}
 	for _, p := range parts {
 		if p.Revision != name && (p.Percent > 0 || p.Tag != "") {
-			return failure(service.FailureTrafficConflict, "%s cannot run beside %s, as the handover is %s: move all traffic to it by fairlead traffic", name, p.Revision, service.HandoverExclusive)
+			return failure(service.FailureTrafficConflict,
+				"%s cannot run beside %s, as the handover is exclusive. Run `%s`, or `fairlead abort %s`",
+				name, p.Revision, j.snapshot().Desired.Value.UnpinCommand(), j.service)
 		}
 	}
 	return nil
@@ -250,6 +252,13 @@ func (j *job) giveBack(ctx context.Context, r *saga.Run, reason string) error {
 			j.c.log.Warn("what served before does not answer; requests wait for what is asked for now", "revision", lead, "why", err)
 			return nil
 		}
+		if f := (*saga.Failure)(nil); errors.As(err, &f) && service.IsReleaseFailure(f.Code) {
+			// Retrying the compensation would only block a fix. The hosts keep restarting the
+			// revision, and route repair releases the queued requests once it is live.
+			note := fmt.Sprintf("; the previous revision %s failed to restart (%s)", lead, f.Code)
+			r.Record.Error = strings.TrimSuffix(r.Record.Error, note) + note
+			return nil
+		}
 		if err != nil {
 			return err
 		}
@@ -302,7 +311,7 @@ func (j *job) swapSlots(ctx context.Context, r *saga.Run, next service.Doc[servi
 func (j *job) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], round int32) error {
 	if rev.Value.Round < round {
 		catalog := j.snapshot().Catalog
-		rev.Value = rev.Value.ReplaceSlots()
+		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots)
 		rev.Value.Round, catalog.Value.Round = round, round
 		if err := j.swapSlots(ctx, r, rev, putCatalog(catalog)); err != nil {
 			return err

@@ -118,7 +118,8 @@ func TestAnUndoThatWaitsIsTriedAtOnceForALaterIntent(t *testing.T) {
 		r.swap("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		alone := r.oneAtATime("hello")
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		// Only a platform failure makes the compensation back off.
+		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hostError })
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 5*time.Second
 		})

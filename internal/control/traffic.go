@@ -100,6 +100,8 @@ func (j *job) startAgain(ctx context.Context, r *saga.Run, name string) error {
 	if err != nil {
 		return err
 	}
+	// New slots start at once, whereas crashing ones would wait for their restart delay.
+	placed = placed.ReplaceSlots(placed.CrashingSlots(j.world()))
 	if err := j.prepare(ctx, r, placed); err != nil {
 		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
 			return errors.Join(err, r.Checkpoint(ctx)) // the failure needs a record to end in
@@ -119,7 +121,7 @@ func (j *job) startAgain(ctx context.Context, r *saga.Run, name string) error {
 		}
 		rev = j.snapshot().Revision(name)
 	}
-	placed.State, placed.Reason = service.RevisionServing, "traffic is being moved to it"
+	placed.State, placed.Reason = service.RevisionServing, ""
 	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	r.Text("%s of %s", spread(placed.Slots), name)
 	if err := r.Checkpoint(ctx); err != nil {
@@ -128,7 +130,7 @@ func (j *job) startAgain(ctx context.Context, r *saga.Run, name string) error {
 	if err := j.assign(ctx, r, placed, placed.Slots); err != nil {
 		return err
 	}
-	return j.awaitReady(ctx, r, placed.Slots, j.judged(placed, 0, true).failOnCrashLoop(), placed.Template.ReadyDeadline())
+	return j.awaitReady(ctx, r, placed.Slots, j.judged(placed, 0, true), placed.Template.ReadyDeadline())
 }
 
 func (j *job) capacityStands(context.Context, *saga.Run) (bool, error) {

@@ -24,14 +24,46 @@ func (r Revision) Predecessors(w *World) []Instance {
 	})
 }
 
-// ReplaceSlots moves every slot to Leaving and adds a new one on the same host.
-func (r Revision) ReplaceSlots() Revision {
-	r.Leaving, r.Slots = slices.Concat(r.Leaving, r.Slots), slices.Clone(r.Slots)
-	for i := range r.Slots {
-		r.Slots[i].ID = SlotID(r.Name, r.NextIndex)
-		r.NextIndex++
+// ReplaceSlots moves each of the old slots to Leaving and adds a new one on the same host.
+func (r Revision) ReplaceSlots(old []Slot) Revision {
+	r.Leaving, r.Slots = slices.Concat(r.Leaving, old), slices.Clone(r.Slots)
+	for i, s := range r.Slots {
+		if slices.Contains(old, s) {
+			r.Slots[i].ID = SlotID(r.Name, r.NextIndex)
+			r.NextIndex++
+		}
 	}
 	return r
+}
+
+// CheckExclusive refuses a deploy whose exclusive handover would have to stop a revision that
+// traffic or a tag is pinned to.
+func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
+	lead, _ := find(revs, Lead(c.Traffic))
+	if !d.awaits(c, revs) || d.Template.Handover != HandoverExclusive && !lead.Exclusive() {
+		return nil
+	}
+	for _, t := range d.Traffic {
+		r, pinned := find(revs, t.Revision)
+		rollback := d.pinnedTo(r.Name) && r.Force == d.Force && r.Template.equal(d.Template)
+		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
+			return refuse("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
+				"traffic is pinned to %s, which an exclusive handover must stop; nothing was changed",
+				r.Name)
+		}
+	}
+	return nil
+}
+
+// UnpinCommand returns the command that makes all traffic and tags follow the latest revision.
+func (d Desired) UnpinCommand() string {
+	command := fmt.Sprintf("fairlead traffic %s %s=100", d.Service, LatestRevision)
+	for _, t := range d.Traffic {
+		if t.Revision != "" && t.Tag != "" {
+			command += fmt.Sprintf(" --tag %s=%s", t.Tag, LatestRevision)
+		}
+	}
+	return command
 }
 
 // planLostExclusive raises an alert for an exclusive instance that cannot be replaced safely.

@@ -84,6 +84,15 @@ func (s *Snapshot) RolloutIncomplete(r Revision) bool {
 		s.Desired.Value.Names(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
 }
 
+// CrashingSlots returns the slots of r that have been restarted and have no live process.
+func (r Revision) CrashingSlots(w *World) []Slot {
+	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
+		all := r.Processes(s.ID, w)
+		return slices.ContainsFunc(all, func(i Instance) bool { return i.State == InstanceLive }) ||
+			!slices.ContainsFunc(all, func(i Instance) bool { return i.Restarts > 0 })
+	})
+}
+
 // Retry requests a failed deploy or traffic change again. After a platform failure it skips the
 // remaining backoff.
 func Retry(d Desired, sagas []saga.Record) (Desired, error) {

@@ -84,7 +84,7 @@ func attempts() []mutant {
 		},
 		{
 			"ready is eligible by the service's contract", deployGo,
-			"j.judged(rev, rev.Round, false).failOnCrashLoop(), limit)", "newWatch(j.c.cfg.Dwell, rev, rev.Round), limit)", inControl, "TestADeployWaitsForTheVerdictAndSaysWhatItSays",
+			"j.judged(rev, rev.Round, false), limit)", "newWatch(j.c.cfg.Dwell, rev, rev.Round), limit)", inControl, "TestADeployWaitsForTheVerdictAndSaysWhatItSays",
 		},
 		{
 			"what is added is ready before a scale goes on", scaleGo,

@@ -57,6 +57,9 @@ func (a *API) deploy(ctx context.Context, m *fairleadv1.DeployRequest) (*fairlea
 	if err := setTraffic(&c.next, m, revisions); err != nil {
 		return nil, err
 	}
+	if err := c.next.CheckExclusive(today, revisions); err != nil {
+		return nil, err
+	}
 	if err := a.stored(ctx, c.next.Template.Artifact); err != nil {
 		return nil, err
 	}

@@ -32,9 +32,18 @@ func (a *API) SetTraffic(ctx context.Context, req *connect.Request[fairleadv1.Se
 // all traffic to it and brings its configuration back.
 func (a *API) RollbackService(ctx context.Context, req *connect.Request[fairleadv1.RollbackServiceRequest]) (*connect.Response[fairleadv1.RollbackServiceResponse], error) {
 	m := req.Msg
+	world, err := a.currentWorld(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var choice service.RollbackChoice
 	choose := func(s standing) (err error) {
 		choice, err = service.ChooseRollback(s.desired, s.catalog, s.revisions, m.GetTo())
+		for _, r := range s.revisions {
+			if r.Name == choice.Revision && len(r.CrashingSlots(world)) > 0 {
+				choice.Warm = false
+			}
+		}
 		if err == nil && m.GetExpectedRevision() != "" && choice.Revision != m.GetExpectedRevision() {
 			err = fault.New(fault.Conflict, "run it again", "a rollback of %s goes to %s by now, not to %s: nothing was changed", m.GetService(), choice.Revision, m.GetExpectedRevision())
 		}
@@ -43,7 +52,6 @@ func (a *API) RollbackService(ctx context.Context, req *connect.Request[fairlead
 	v := verb{name: "rollback", service: m.GetService(), expected: m.GetExpectedGeneration()}
 	v.detail = func(service.Desired) string { return "to " + choice.Revision + " (" + choice.Reason + ")" }
 	var generation int32
-	var err error
 	if m.GetDryRun() {
 		generation, err = a.look(ctx, v, choose)
 	} else {

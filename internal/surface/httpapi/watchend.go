@@ -38,6 +38,11 @@ func (f *follower) steps(r saga.Record) []*fairleadv1.StepProgress {
 // end says how the generation ended, or nil while it goes on.
 func (f *follower) end(r saga.Record, known bool) *fairleadv1.DeploymentEnd {
 	d, c := f.desired.value, f.catalog.value
+	// A deploy that waits for a retry takes on the generation of later edits.
+	adopted := r.Kind == service.WorkDeploy && r.Generation == d.Generation && d.AskedAt() < f.generation
+	if adopted && r.State == saga.Waiting && r.Generation == f.generation {
+		return f.blockedBy(r)
+	}
 	if known && (r.Generation == f.generation || f.desired.exists && d.BlockedBy(r)) {
 		if e := f.sagaEnd(r); e != nil {
 			return e
@@ -135,7 +140,7 @@ func (f *follower) failed(r saga.Record, hint string) *fairleadv1.DeploymentEnd 
 	return e
 }
 
-// blockedBy ends a change that has no revision to apply to because the earlier deploy r failed.
+// blockedBy ends a change that cannot take effect because the earlier deploy r failed.
 func (f *follower) blockedBy(r saga.Record) *fairleadv1.DeploymentEnd {
 	e := f.sagaEnd(r)
 	e.Revision, e.Step, e.LastLines = "", "", nil
