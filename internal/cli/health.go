@@ -14,6 +14,7 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonNoRevision:          "no revision has traffic",
 	service.ReasonNoInstances:         "no instances",
 	service.ReasonHostUnreachable:     "host unreachable",
+	service.ReasonHostRevoked:         "host revoked",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
 	service.ReasonInstancesNotRunning: "instances not running",
 }

@@ -36,8 +36,11 @@ func (cmd *identityRevokeCmd) Run(c *call) error {
 	}
 	c.out.line("%s is revoked. The name cannot be used again.", resp.Msg.GetIdentity())
 	switch identity.Role(m.GetRole()) {
-	case identity.Host, identity.Gateway:
-		c.out.line("To end its membership, run `fairlead %ss retire %s`.", m.GetRole(), m.GetName())
+	case identity.Host:
+		c.out.line("Stop its processes, then run `fairlead hosts retire %s`. "+
+			"Exclusive instances are not replaced until then.", m.GetName())
+	case identity.Gateway:
+		c.out.line("To end its membership, run `fairlead gateways retire %s`.", m.GetName())
 	case identity.Operator:
 		c.out.line("The local socket still works, and control keeps a valid credential in its data directory.")
 	default:

@@ -3,26 +3,61 @@ package control
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/fault"
 	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 // updateRevokedLocked recomputes the revoked slots of the given services and reports whether the
 // route table changes as a result.
 func (m *mirror) updateRevokedLocked(services map[string]*service.Snapshot) (changed bool) {
-	retired := func(host string) bool { return m.hosts[host].Value.Retired }
 	for name, s := range services {
 		route, _ := publishedRoute(s)
-		revoked := s.RevokedSlots(route, retired)
-		changed = changed || !slices.Equal(revoked, m.revoked[name])
+		revoked, evicted := s.RevokedSlots(route, m.excludedLocked)
+		changed = changed || !slices.Equal(revoked, m.revoked[name]) || evicted != m.evicted[name]
+		if m.evicted[name] = evicted; !evicted {
+			delete(m.evicted, name)
+		}
 		if m.revoked[name] = revoked; revoked == nil {
 			delete(m.revoked, name)
 		}
 	}
 	return changed
+}
+
+func (m *mirror) excluded(host string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.excludedLocked(host)
+}
+
+func (m *mirror) excludedLocked(host string) bool {
+	return m.hosts[host].Value.Retired || m.revokedHosts[host]
+}
+
+func (m *mirror) isEvicted(name string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.evicted[name]
+}
+
+func (m *mirror) copyRevokedHosts() map[string]bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.revokedHosts)
+}
+
+// revokedHostPrefix starts the name of a host's revocation record.
+const revokedHostPrefix = "host."
+
+// revokedHost returns the host's name if k is the key of a host's revocation record.
+func revokedHost(k store.Key) (string, bool) {
+	name, ok := strings.CutPrefix(k.Name, revokedHostPrefix)
+	return name, ok && k.Kind == service.KindRevoked
 }
 
 // checkAddress prevents a host from redirecting its slots' traffic to another machine.

@@ -29,8 +29,11 @@ type Lead interface {
 	// Leaving are slots of the service that are to stop, by record: an order to may
 	// be on its way.
 	Leaving(service string) []string
-	// Retired says that a person ended the host's membership.
-	Retired(host string) bool
+	// Excluded reports whether the host is revoked or retired.
+	Excluded(host string) bool
+	// Evicted reports whether the service has routed slots on a revoked or retired host that are
+	// not replaced yet. A change advances the sequence that Routes returns.
+	Evicted(service string) bool
 	// ReadyPath is the path at which the revision says that it is ready; empty
 	// is none.
 	ReadyPath(service, revision string) string
@@ -75,8 +78,11 @@ func (b beside) Leaving(service string) (slots []string) {
 	return slots
 }
 
-// Retired implements Lead.
-func (b beside) Retired(host string) bool { return b.t.mirror.retired(host) }
+// Excluded implements Lead.
+func (b beside) Excluded(host string) bool { return b.t.mirror.excluded(host) }
+
+// Evicted implements Lead.
+func (b beside) Evicted(service string) bool { return b.t.mirror.isEvicted(service) }
 
 // ReadyPath implements Lead.
 func (b beside) ReadyPath(service, revision string) string {

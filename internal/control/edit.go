@@ -132,6 +132,10 @@ func (e *edit) putOther(d store.Document) {
 		}
 		v.Value.Name = d.Name
 		e.m.gateways[d.Name] = v
+	case service.KindRevoked:
+		if host, ok := revokedHost(d.Key); ok {
+			e.m.revokedHosts[host] = true
+		}
 	case service.KindHost:
 		if v, ok := read[service.Host](e, d, ""); ok {
 			e.m.hosts[d.Name] = v

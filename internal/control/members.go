@@ -175,7 +175,7 @@ func (t *term) settleStore(ctx context.Context) {
 func (t *term) noteLost() {
 	w, now := t.world(), map[string]bool{} // :: host name → lost, and not given up
 	for name := range w.Gone {
-		if now[name] = w.Gone[name] && !w.IsRetired(name); now[name] && !t.lost[name] && !w.Hosts[name].Left {
+		if now[name] = w.Gone[name] && !w.IsRetired(name); now[name] && !t.lost[name] && !w.Hosts[name].Left && !w.Revoked[name] {
 			t.c.log.Warn("a host is lost: what it ran is placed elsewhere where that can be; if it will not come back: fairlead hosts retire "+name, "host", name, "silent", hostGone)
 		}
 	}
@@ -244,7 +244,9 @@ func (t *term) alertUnreachableHosts(w *service.World) {
 			absent = min(absent, h.Silent)
 		}
 		text := ""
-		if absent >= reportWait && w.HostUnreachable(name) {
+		if w.Revoked[name] && !w.IsRetired(name) {
+			text = service.RevokedHostAdvice(name)
+		} else if absent >= reportWait && w.HostUnreachable(name) {
 			unreachable++
 			text = fmt.Sprintf("host unreachable: %s. Restart it, or run `fairlead hosts retire %s`.", name, name)
 		}

@@ -32,6 +32,9 @@ type mirror struct {
 	changed  chan struct{}                           // closed by the next commit
 	rerouted chan struct{}                           // closed by the next that touches routes
 	waiting  map[string]chan struct{}                // :: service name → closed by its next change
+
+	revokedHosts map[string]bool // only grows (ADR 0030)
+	evicted      map[string]bool // by service; see Lead.Evicted
 }
 
 func newMirror(digestKey string) *mirror {
@@ -48,6 +51,9 @@ func newMirror(digestKey string) *mirror {
 		changed:   make(chan struct{}),
 		rerouted:  make(chan struct{}),
 		waiting:   map[string]chan struct{}{},
+
+		revokedHosts: map[string]bool{},
+		evicted:      map[string]bool{},
 	}
 }
 
@@ -69,6 +75,7 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	m.sequence, m.loadedAt = sequence, sequence
 	clear(m.kindAt)
 	clear(m.revoked)
+	clear(m.evicted)
 	m.updateRevokedLocked(e.edited)
 	m.routesLocked(sequence)
 	m.doneLocked(e)
@@ -85,7 +92,8 @@ func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 	for _, change := range c.Changes {
 		routes = routes || change.Kind == service.KindRoutes
 		members = members || change.Kind == service.KindGateway
-		hosts = hosts || change.Kind == service.KindHost
+		_, revoked := revokedHost(change.Key)
+		hosts = hosts || revoked || change.Kind == service.KindHost
 		m.kindAt[change.Kind] = c.Sequence
 		e.drop(change.Key)
 		if !change.Deleted {
@@ -93,7 +101,7 @@ func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 		}
 	}
 	m.sequence = c.Sequence
-	if hosts { // a host may have been retired
+	if hosts { // a host may have been retired or revoked
 		routes = m.updateRevokedLocked(m.services) || routes
 	}
 	routes = m.updateRevokedLocked(e.edited) || routes

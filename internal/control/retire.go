@@ -18,17 +18,24 @@ import (
 // It fails as fault.NotFound for one that is not known, as fault.Conflict for
 // one that is connected, and as fault.Unavailable while what it ran may serve
 // still. The given writes are committed atomically with the retirement.
+// A revoked host gets no traffic, so it can be retired at once.
 func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Write) error {
 	t, err := c.leads(ctx)
 	if err != nil {
 		return err
 	}
+	// Read the store, because the mirror may not have a revocation that was just acknowledged.
+	_, err = c.cfg.Store.Get(ctx, key(service.KindRevoked, revokedHostPrefix+name))
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return fmt.Errorf("cannot retire host %s: %w", name, err)
+	}
+	revoked := err == nil
 	for {
 		old := t.mirror.host(name)
 		if old.Version == 0 || old.Value.Retired {
 			return fault.New(fault.NotFound, "list the known ones by: fairlead hosts", "there is no host %q", name)
 		}
-		if err := t.mayRetire(name); err != nil {
+		if err := t.mayRetire(name); err != nil && !revoked {
 			return err
 		}
 		next := old.Value

@@ -227,6 +227,7 @@ func (t *term) world() *service.World {
 		Unreferenced: t.clocks.unreferencedFor,
 		Stray:        t.clocks.strayFor,
 		Retired:      t.mirror.retired,
+		Revoked:      t.mirror.copyRevokedHosts(),
 		MayPick:      t.c.cfg.Callers.MayPick,
 		Draining:     t.mirror.draining(),
 		Ends:         func(key string, all int) int { return t.clocks.untold(key, all, time.Since(t.began) < reportWait) },
@@ -257,6 +258,7 @@ func (t *term) world() *service.World {
 			w.Of[i.Service] = append(w.Of[i.Service], i)
 		}
 	}
+	w.ExpireRevokedHosts()
 	return w
 }
 

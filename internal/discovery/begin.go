@@ -234,7 +234,7 @@ func (t *term) standing(h had, rowless bool) (rows []registry.Instance, states m
 // belongs reports whether there is still somebody for whose instance a row
 // speaks: its service, and its host.
 func (t *term) belongs(x registry.Instance) bool {
-	return x.Source != registry.Host || t.lead.Knows(x.Service) && !t.lead.Retired(x.Host)
+	return x.Source != registry.Host || t.lead.Knows(x.Service) && !t.lead.Excluded(x.Host)
 }
 
 // kept reads the ticks after from. Ticks are numbered on from the last one

@@ -77,7 +77,7 @@ func (p *Plane) compareSources(useCache bool) (sources []SourceState, difference
 // compareHosts compares each host's listing with the rows of that host.
 func (t *term) compareHosts(useCache bool) (sources []SourceState, out []Difference) {
 	attached := map[string]bool{}
-	for _, h := range t.p.cfg.Hosts.States() {
+	for _, h := range t.hostStates() {
 		attached[h.Name] = true
 		s := SourceState{Source: registry.Host, Name: h.Name, Lag: h.Silent, Heard: h.Reported}
 		if c := t.cached(h); useCache && c != nil {

@@ -23,6 +23,9 @@ func (t *term) deferFirstView(name string) bool {
 	if time.Since(t.began) >= confirmTimeout {
 		return false
 	}
+	if t.lead.Evicted(name) && len(t.reg.Of(name)) == 0 {
+		return true // a host may yet report replacements that the store lacks
+	}
 	return slices.ContainsFunc(t.reg.Of(name), func(x registry.Instance) bool {
 		return t.unconfirmed[x.ID] && !x.Gone
 	})
@@ -36,7 +39,7 @@ func (t *term) markUnconfirmed(stored []registry.Instance) {
 			t.unconfirmed[x.ID] = true
 		}
 	}
-	for _, h := range t.p.cfg.Hosts.States() {
+	for _, h := range t.hostStates() {
 		for _, i := range h.Instances {
 			if x, _ := t.reg.Get(i.ID); x.Host == h.Name {
 				delete(t.unconfirmed, i.ID)

@@ -59,8 +59,11 @@ type Lead interface {
 	// Leaving are slots of the service that are to stop, by record: an order to may
 	// be on its way.
 	Leaving(service string) []string
-	// Retired says that a person ended the host's membership.
-	Retired(host string) bool
+	// Excluded reports whether the host is revoked or retired.
+	Excluded(host string) bool
+	// Evicted reports whether the service has routed slots on a revoked or retired host that are
+	// not replaced yet. A change advances the sequence that Routes returns.
+	Evicted(service string) bool
 	// ReadyPath is the path at which the revision says that it is ready; empty
 	// is none.
 	ReadyPath(service, revision string) string

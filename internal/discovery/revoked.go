@@ -28,3 +28,10 @@ func (t *term) applyRevocations(route view.Route) {
 		}
 	}
 }
+
+// hostStates returns the latest reports of the hosts that are neither revoked nor retired.
+func (t *term) hostStates() []service.HostState {
+	return slices.DeleteFunc(slices.Clone(t.p.cfg.Hosts.States()), func(h service.HostState) bool {
+		return t.lead.Excluded(h.Name)
+	})
+}

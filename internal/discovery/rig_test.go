@@ -44,6 +44,7 @@ type rig struct {
 	now          func() time.Time // of the next plane; nil is the clock
 	leaving      []string         // slots that the next leader has on record as leaving
 
+	retired   bool // whether the next leader has the host on record as retired
 	checkPort func(context.Context, string) error
 }
 
@@ -79,7 +80,7 @@ func (r *rig) begin() *leading {
 	r.gathered = prometheus.NewRegistry()
 	l := &leading{
 		Plane: New(Config{Store: r.store, Bucket: r.bucket, Hosts: r.source(), Logger: r.logger, Metrics: r.gathered, Views: r.views, Now: r.now, CheckPort: r.checkPort}),
-		lead:  &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving}, end: end, done: make(chan struct{}),
+		lead:  &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving, retired: r.retired}, end: end, done: make(chan struct{}),
 	}
 	go func() {
 		defer close(l.done)
@@ -114,6 +115,8 @@ var epochKey = store.Key{Kind: service.KindLeader, Name: "epoch"}
 // lead is bound to its epoch by the store.
 type lead struct {
 	revoked []view.SlotRange // guarded by mu
+	evicted bool             // guarded by mu
+	retired bool
 
 	store   store.Store
 	number  uint64
@@ -191,7 +194,13 @@ func (l *lead) Lives(name string) bool { return l.Knows(name) }
 
 func (l *lead) Leaving(string) []string { return l.leaving }
 
-func (l *lead) Retired(string) bool { return false }
+func (l *lead) Excluded(string) bool { return l.retired }
+
+func (l *lead) Evicted(string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.evicted
+}
 
 func (l *lead) setReady(path string) {
 	l.mu.Lock()

@@ -23,13 +23,13 @@ const (
 // is by their word.
 func (t *term) hosts() {
 	now := t.eval.Now() + 1
-	states := t.p.cfg.Hosts.States()
+	states := t.hostStates()
 	listed := make(hostListings, len(states))
 	for _, h := range states {
 		listed[h.Name] = h.Instances
 		t.applyHost(h, now)
 	}
-	t.endRetired(listed)
+	t.endExcluded()
 	t.forgetEnded(listed, now)
 	t.dropped()
 }
@@ -124,7 +124,7 @@ func (t *term) knowAll(name string) {
 // word.
 func (t *term) takeEnded() (out []Record) {
 	at := t.p.cfg.Now().UTC()
-	for _, h := range t.p.cfg.Hosts.States() {
+	for _, h := range t.hostStates() {
 		if t.cached(h) != nil {
 			continue
 		}
@@ -148,15 +148,15 @@ func (t *term) takeEnded() (out []Record) {
 	return out
 }
 
-// endRetired marks the instances of retired hosts as gone, unless the host still reports them.
-func (t *term) endRetired(listed hostListings) {
+// endExcluded marks the instances of revoked and retired hosts as gone.
+func (t *term) endExcluded() {
 	for _, host := range t.reg.Hosts() {
-		if !t.lead.Retired(host) {
+		if !t.lead.Excluded(host) {
 			continue
 		}
 		delete(t.hostCache, host)
 		for _, x := range t.reg.OnHost(host) {
-			if !x.Gone && !listed.contains(host, x.ID) {
+			if !x.Gone {
 				x.Gone = true
 				t.reg.Put(x)
 				t.enter(x)

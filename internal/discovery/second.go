@@ -88,6 +88,7 @@ func (t *term) routes() {
 		if routed[r.Service] = true; !t.known[r.Service] {
 			t.contract(r.Service)
 		}
+		t.eval.SetEvicted(r.Service, t.lead.Evicted(r.Service))
 		if was, is := t.routed[r.Service]; is && service.SamePlan(was, r) && slices.Equal(was.Revoked, r.Revoked) {
 			continue
 		}

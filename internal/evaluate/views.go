@@ -33,7 +33,7 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	}
 	out := Published{Assembly: s.assemble()}
 	target := &out.Assembly.View
-	target.Empty = target.Empty || s.removalConfirmed && len(target.Endpoints) == 0
+	target.Empty = target.Empty || (s.removalConfirmed || s.evicted) && len(target.Endpoints) == 0
 	way := out.Assembly.From(s.published)
 	way.Seal()
 	switch {
@@ -80,6 +80,16 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	e.issue(s, target)
 	out.View, out.Changed = target, true
 	return out
+}
+
+// SetEvicted records whether a service lost slots to a revoked or retired host and still lacks
+// their replacements. If so, a view without endpoints is authoritative: a client that kept its
+// previous endpoints would keep calling that host.
+func (e *Evaluator) SetEvicted(name string, evicted bool) {
+	if s := e.services[name]; s != nil && s.evicted != evicted {
+		s.evicted, s.rerouted = evicted, true
+		e.Touch(name)
+	}
 }
 
 // tell puts into a view what its service's policy and its route say to callers.
@@ -191,6 +201,7 @@ type service struct {
 	waiting   map[string]bool // :: instance → it leaves by plan, and its removal waits
 
 	removalConfirmed bool // see Evaluator.ConfirmRemoval
+	evicted          bool // see Evaluator.SetEvicted
 }
 
 // mark has an instance's member made again.

@@ -60,7 +60,7 @@ func (e *explainer) differing() []string {
 func (e *explainer) unheard() (out []string) {
 	ran := map[string]int{} // :: host → processes
 	for _, i := range e.w.Of[e.s.Service] {
-		if h := e.w.Hosts[i.Host]; e.Leading && !h.Heard() && i.State != service.InstanceExited {
+		if h := e.w.Hosts[i.Host]; e.Leading && !h.Heard() && !e.w.Revoked[i.Host] && i.State != service.InstanceExited {
 			ran[i.Host]++
 		}
 	}
@@ -175,6 +175,11 @@ func (e *explainer) processesAndRecord(r service.Revision) string {
 		return fmt.Sprintf("%s has slot %s on host %s, which has no process of it: the record wins, and it is assigned again", r.Name, lost[0].ID, lost[0].Host)
 	}
 	text := fmt.Sprintf("%s is to have %s, %d live", r.Name, plural(len(r.Slots), "instance"), e.live(r))
+	for _, s := range r.Slots {
+		if serves && e.w.Revoked[s.Host] && !e.w.IsRetired(s.Host) {
+			return text + ": " + service.RevokedHostAdvice(s.Host)
+		}
+	}
 	hostLost := func(s service.Slot) bool { return e.w.HostUnreachable(s.Host) || e.w.IsRetired(s.Host) }
 	if serves && slices.ContainsFunc(r.Slots, hostLost) {
 		return text + ": waiting for its host to return, or for another host to take over"

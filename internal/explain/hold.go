@@ -49,7 +49,9 @@ func (e *explainer) heldFor() []string {
 	var out []string
 	for _, p := range append(e.s.Beside(to, e.w), e.moved(r)...) {
 		line := fmt.Sprintf("they wait for the end of slot %s of %s on host %s, which is %s", p.Slot, p.Of, p.Host, p.State)
-		if h := e.w.Hosts[p.Host]; !h.Heard() {
+		if e.w.Revoked[p.Host] {
+			line += "; " + service.RevokedHostAdvice(p.Host)
+		} else if h := e.w.Hosts[p.Host]; !h.Heard() {
 			line += fmt.Sprintf("; the host is not heard for %s: if it does not come back: fairlead hosts retire %s", h.Silent.Round(time.Second), p.Host)
 		} else if until := e.holdsUntil(); until != "" {
 			line += "; it has until " + until + ", else the handover fails and goes back"

@@ -256,7 +256,7 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 
 func (k *Keystore) fitsLocked(m *material) error {
 	if k.role != "" && m.id.Role != k.role {
-		return fmt.Errorf("%w: it is of %s, and this is a %s: the token was for another role", ErrWrongRole, m.id, k.role)
+		return fmt.Errorf("%w: it is of %s, and this process has role %s: the token was for another role", ErrWrongRole, m.id, k.role)
 	}
 	if k.current != nil && k.current.id != m.id {
 		return fmt.Errorf("%w: it is of %s, and this keystore is of %s: use another folder", ErrWrongRole, m.id, k.current.id)

@@ -91,7 +91,7 @@ func (u use) once(ctx context.Context, tokens TokenStore) (ID, error) {
 
 func (u use) identity(rec TokenRecord) (ID, error) {
 	if u.req.Role != "" && u.req.Role != rec.Role {
-		return ID{}, fmt.Errorf("%w for a %s: it is for a %s", ErrTokenInvalid, u.req.Role, rec.Role)
+		return ID{}, fmt.Errorf("%w for role %s: it is for role %s", ErrTokenInvalid, u.req.Role, rec.Role)
 	}
 	name := u.req.Name
 	if name == "" {

@@ -147,7 +147,7 @@ func TestATokenIsBoundToItsRoleNameAndTime(t *testing.T) {
 		want error
 		text string
 	}{
-		"another role":           {newRequest(t, token, Host, "g"), 0, ErrTokenInvalid, "for a host: it is for a gateway"},
+		"another role":           {newRequest(t, token, Host, "g"), 0, ErrTokenInvalid, "for role host: it is for role gateway"},
 		"another name":           {newRequest(t, token, Gateway, "h"), 0, ErrTokenInvalid, `"g"`},
 		"another token's secret": {newRequest(t, mixed, Gateway, "g"), 0, ErrTokenInvalid, ""},
 		"unknown":                {newRequest(t, other, Gateway, "g"), 0, ErrTokenInvalid, "not known"},

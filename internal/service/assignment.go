@@ -81,9 +81,10 @@ func (r Revision) ActiveSlots() []Slot {
 }
 
 // RevokedSlots returns the slots of a route's revisions that were assigned once and are no longer
-// active, or are on a retired host.
-func (s *Snapshot) RevokedSlots(route view.Route, retired func(host string) bool) []view.SlotRange {
-	var revoked []view.SlotRange
+// active, or are on an excluded host. evicted is true if an active slot is on such a host.
+func (s *Snapshot) RevokedSlots(
+	route view.Route, excluded func(host string) bool,
+) (revoked []view.SlotRange, evicted bool) {
 	for _, doc := range s.Revisions {
 		r := doc.Value
 		if !Names(route, r.Name) {
@@ -91,7 +92,9 @@ func (s *Snapshot) RevokedSlots(route view.Route, retired func(host string) bool
 		}
 		bounds := []int{r.NextIndex}
 		for _, slot := range r.ActiveSlots() {
-			if index, ok := view.SlotIndex(r.Name, slot.ID); ok && !retired(slot.Host) {
+			if excluded(slot.Host) {
+				evicted = true
+			} else if index, ok := view.SlotIndex(r.Name, slot.ID); ok {
 				bounds = append(bounds, index)
 			}
 		}
@@ -104,5 +107,5 @@ func (s *Snapshot) RevokedSlots(route view.Route, retired func(host string) bool
 			start = end + 1
 		}
 	}
-	return revoked
+	return revoked, evicted
 }

@@ -73,6 +73,11 @@ func (s *Snapshot) planLostExclusive(w *World) Work {
 		return Work{}
 	}
 	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
+		if w.Revoked[slot.Host] && !w.IsRetired(slot.Host) {
+			return Work{NeedsOperator: fmt.Sprintf(
+				"the exclusive instance %s may still run, so it is not replaced: %s",
+				slot.ID, RevokedHostAdvice(slot.Host))}
+		}
 		if w.Gone[slot.Host] && !w.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+

@@ -20,6 +20,7 @@ const (
 	ReasonNoRevision          HealthReason = "NoRevision"
 	ReasonNoInstances         HealthReason = "NoInstances"
 	ReasonHostUnreachable     HealthReason = "HostUnreachable"
+	ReasonHostRevoked         HealthReason = "HostRevoked"
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
 )
@@ -39,6 +40,8 @@ type Health struct {
 	Healthy, Unhealthy, Unreachable, Pending int
 	// UnreachableHosts are the hosts of the unreachable instances, sorted.
 	UnreachableHosts []string
+	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
+	HostRevoked bool
 	// Observed is false if this control plane has no current information about the instances.
 	Observed bool
 	// NoRevision is true if no revision has traffic yet.
@@ -76,6 +79,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:
 		// Instances outlive their host process, so they may still be serving.
 		return HealthUnknown, ReasonHostUnreachable
+	case h.HostRevoked:
+		return impaired, ReasonHostRevoked
 	case h.Unreachable > 0:
 		return impaired, ReasonHostUnreachable
 	case h.Unhealthy > 0:
@@ -103,6 +108,11 @@ func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[stri
 		}
 		h.NoRevision = false
 		for _, slot := range r.Slots {
+			if w.Revoked[slot.Host] && !w.IsRetired(slot.Host) {
+				h.Pending++
+				h.HostRevoked = true
+				continue
+			}
 			if w.HostUnreachable(slot.Host) {
 				h.Unreachable++
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
@@ -136,13 +146,14 @@ func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHe
 // control plane nor a gateway.
 func (w *World) HostUnreachable(host string) bool {
 	h := w.Hosts[host]
-	return !h.Heard() && !h.Left && !w.IsRetired(host) && w.CutOff(host) == ""
+	return !h.Heard() && !h.Left && !w.IsRetired(host) && !w.Revoked[host] && w.CutOff(host) == ""
 }
 
 // States that ProcessState returns in place of a host's outdated report.
 const (
 	InstanceHostUnreachable InstanceState = "host-unreachable"
 	InstanceHostRetired     InstanceState = "host-retired"
+	InstanceHostRevoked     InstanceState = "host-revoked"
 )
 
 // ProcessState returns the state to show for a process.
@@ -151,6 +162,8 @@ func (w *World) ProcessState(i Instance) InstanceState {
 	case i.State == InstanceExited:
 	case w.IsRetired(i.Host):
 		return InstanceHostRetired
+	case w.Revoked[i.Host]:
+		return InstanceHostRevoked
 	case w.HostUnreachable(i.Host):
 		return InstanceHostUnreachable
 	}

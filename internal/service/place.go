@@ -80,7 +80,7 @@ func Polls(gateways []KnownGateway) map[string]string {
 // hear it: what it runs answers, and can be neither stopped nor replaced.
 // Empty means that it is heard, or that no gateway says so.
 func (w *World) CutOff(host string) string {
-	if h := w.Hosts[host]; h.Heard() || h.Left {
+	if h := w.Hosts[host]; h.Heard() || h.Left || w.Revoked[host] {
 		return ""
 	}
 	return w.Polls[host]

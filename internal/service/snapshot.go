@@ -62,6 +62,8 @@ type World struct {
 	Polls map[string]string
 	// Retired says that a person retired a host; nil says it of none.
 	Retired func(host string) bool
+	// Revoked is the set of hosts whose identity is revoked. Their processes may still run.
+	Revoked map[string]bool
 	// Draining :: host name → a person wants nothing to run there
 	Draining map[string]bool
 	// Load :: host name → slots with a process

@@ -792,7 +792,7 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// NoInstances, NoRevision or NotObserved.
+	// HostRevoked, NoInstances, NoRevision or NotObserved.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The instances of all revisions that have traffic: the sum of the next four counts.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`
@@ -2025,8 +2025,8 @@ type InstanceStatus struct {
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Slot     string                 `protobuf:"bytes,2,opt,name=slot,proto3" json:"slot,omitempty"`
 	Revision string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// State is starting, live, draining or exited, as reported by the host; or host-unreachable or
-	// host-retired if that report is outdated.
+	// State is starting, live, draining or exited, as reported by the host; or host-unreachable,
+	// host-revoked or host-retired if that report is outdated.
 	State       string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	Pid         int32  `protobuf:"varint,5,opt,name=pid,proto3" json:"pid,omitempty"`
 	Restarts    int32  `protobuf:"varint,6,opt,name=restarts,proto3" json:"restarts,omitempty"`
@@ -6450,7 +6450,7 @@ type HostStatus struct {
 	Silent    *durationpb.Duration   `protobuf:"bytes,4,opt,name=silent,proto3" json:"silent,omitempty"`
 	Instances int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
 	// State is empty, or one of draining (an operator asked for it), leaving (its
-	// process ends in order), left.
+	// process ends in order), left, revoked.
 	State string `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	// Detail says what moves away from a host that drains, or why it stays.
 	Detail string `protobuf:"bytes,7,opt,name=detail,proto3" json:"detail,omitempty"`

@@ -10,6 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery"
 	"github.com/fairlead-platform/fairlead/internal/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/saga"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/view"
@@ -50,6 +51,13 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			kill(w)
 			w.put(service.KindHost, "h1", service.Host{Name: "h1", Retired: true})
 		}, down, service.ReasonInstancesNotRunning, 0},
+		"host revoked": {func(w *world) {
+			w.put(service.KindHost, "h1", service.Host{Name: "h1"})
+			w.api.Refusals = &identity.Refusals{}
+			if err := w.api.Refusals.Add([]string{"host/h1"}); err != nil {
+				t.Error(err)
+			}
+		}, down, service.ReasonHostRevoked, 0},
 		"one exited": {func(w *world) {
 			w.hosts[0].Instances[0].State = service.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},

@@ -78,11 +78,14 @@ func (a *API) UndrainHost(ctx context.Context, req *connect.Request[fairleadv1.U
 func (a *API) hostsWorld(known []service.Host) *service.World {
 	w := &service.World{
 		Hosts: map[string]service.HostState{}, Instances: map[string][]service.Instance{}, Of: map[string][]service.Instance{},
-		Draining: map[string]bool{},
+		Draining: map[string]bool{}, Revoked: map[string]bool{}, Gone: map[string]bool{},
 	}
 	retired := map[string]bool{} // :: host name → a person ended its membership
 	for _, h := range known {
 		retired[h.Name] = h.Retired
+		if a.Refusals.Refused(identity.ID{Role: identity.Host, Name: h.Name}) {
+			w.Revoked[h.Name] = true
+		}
 		w.Draining[h.Name] = h.Draining && !h.Retired
 	}
 	w.Retired = func(host string) bool { return retired[host] }
@@ -94,6 +97,7 @@ func (a *API) hostsWorld(known []service.Host) *service.World {
 			w.Of[i.Service] = append(w.Of[i.Service], i)
 		}
 	}
+	w.ExpireRevokedHosts()
 	return w
 }
 
@@ -147,6 +151,8 @@ func hostTo(h service.Host, w *service.World) *fairleadv1.HostStatus {
 		}
 	}
 	switch {
+	case w.Revoked[h.Name]:
+		out.State, out.Detail = "revoked", service.RevokedHostAdvice(h.Name)
 	case s.Left:
 		out.State, out.Detail = "left", ""
 	case s.Leaving:

@@ -91,7 +91,7 @@ var memberKinds = map[identity.Role]string{
 
 func nameInUse(role identity.Role, name string) error {
 	return fault.New(fault.Exists, fmt.Sprintf("to let it join again: fairlead token create --role %s --name %s", role, name),
-		"a %s named %q is known already, and the token is not bound to that name", role, name)
+		"the %s named %q is known already, and the token is not bound to that name", role, name)
 }
 
 const newToken = "make a new one: fairlead token create --role host|gateway|prober|relay|agent|caller"

@@ -75,7 +75,7 @@ func TestATokenOfAnotherRoleIsNotSpent(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = w.api.Join(w.ctx, &fairleadv1.JoinRequest{Token: token, Name: "x", Role: "gateway", CsrPem: csr})
-		if err == nil || !strings.Contains(err.Error(), "it is for a host") {
+		if err == nil || !strings.Contains(err.Error(), "it is for role host") {
 			t.Errorf("as a gateway: %v", err)
 		}
 		if err := w.join(w.keystore(), token, "x"); err != nil {

@@ -1,0 +1,21 @@
+package service
+
+import "fmt"
+
+// ExpireRevokedHosts ends the leases of revoked hosts, which cannot reconnect. Call it while
+// building the World, after Hosts and Gone are filled.
+func (w *World) ExpireRevokedHosts() {
+	for name := range w.Revoked {
+		w.Gone[name] = true
+		if h, seen := w.Hosts[name]; seen {
+			h.Connected = false // its stream may not be closed yet
+			w.Hosts[name] = h
+		}
+	}
+}
+
+// RevokedHostAdvice returns the message for a host that is revoked but not retired.
+func RevokedHostAdvice(host string) string {
+	return fmt.Sprintf(
+		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
+}
