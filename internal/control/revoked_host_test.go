@@ -2,6 +2,7 @@ package control_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -92,5 +93,38 @@ func TestRetireHost_RevokesSlotsWithoutSpareHost(t *testing.T) {
 		if lead := r.startWithLead(); !lead.Evicted("hello") {
 			r.t.Error("a new leader does not report the eviction")
 		}
+	})
+}
+
+// lateReports hides the hosts' reports while pending is set.
+type lateReports struct {
+	control.Hosts
+	pending *atomic.Bool
+}
+
+func (h lateReports) States() []service.HostState {
+	states := h.Hosts.States()
+	for i := range states {
+		states[i].Reported = states[i].Reported && !h.pending.Load()
+	}
+	return states
+}
+
+func TestScale_AssignsSlotPlacedBeforeHostsFirstReport(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		var pending atomic.Bool
+		r.start(options{edit: func(c *control.Config) { c.Hosts = lateReports{c.Hosts, &pending} }})
+		r.deploy("hello", "one")
+		r.serves(10*time.Second, "hello", "hello-00001")
+		time.Sleep(time.Minute)
+		host := func() string { return r.revision("hello-00001").Slots[0].Host }
+		old := host()
+		pending.Store(true)
+		r.revokeHost(old)
+		time.Sleep(500 * time.Millisecond)
+		pending.Store(false)
+		r.within(10*time.Second, "the replacement runs", func() bool {
+			return host() != old && r.liveOn(host(), "hello-00001") == 1
+		})
 	})
 }

@@ -102,8 +102,25 @@ func toBeReady(rev service.Revision, w *service.World) []service.Slot {
 	return slices.DeleteFunc(slices.Clone(rev.Staying(w)), func(s service.Slot) bool { return slices.Contains(cutOff, s) })
 }
 
+// awaitFirstReports waits briefly for hosts that have just connected. Until a host reports, its
+// unassigned slots cannot be distinguished from running ones.
+func (j *job) awaitFirstReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
+	err := j.await(ctx, r, reportWait, func() (bool, time.Duration, error) {
+		hosts := j.world().Hosts
+		pending := func(s service.Slot) bool { return hosts[s.Host].Connected && !hosts[s.Host].Reported }
+		return !slices.ContainsFunc(slots, pending), 0, nil
+	})
+	if errors.Is(err, errDeadline) {
+		return nil
+	}
+	return err
+}
+
 func (j *job) placedReady(ctx context.Context, r *saga.Run) error {
 	for _, rev := range j.snapshot().Serving() {
+		if err := j.awaitFirstReports(ctx, r, rev.Value.Slots); err != nil {
+			return err
+		}
 		w := j.world()
 		if err := j.assign(ctx, r, rev.Value, rev.Value.Lost(w)); err != nil {
 			return err
