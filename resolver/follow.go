@@ -17,6 +17,8 @@ import (
 const (
 	backoffBase = 50 * time.Millisecond
 	backoffCap  = time.Second
+	// attemptsToCap is the attempt at which the backoff reaches backoffCap.
+	attemptsToCap = 5
 	// settled is how long a stream must have lasted to begin the back-off anew.
 	settled = 5 * time.Second
 )
@@ -84,6 +86,8 @@ func (l loop) run(ctx context.Context) {
 			next = -1 // the most preferred of them
 		case retry > 0:
 			hint = address // it has a time of its own there
+			// The leader expects a deferred client back soon, even if this server fails meanwhile.
+			attempt = min(attempt, attemptsToCap)
 		}
 		l.wait(ctx, l.pause(attempt, retry, len(r.others) > 0))
 		attempt++

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/admission"
@@ -21,6 +22,8 @@ var _ resolver.Passer = (*Relay)(nil)
 type state struct {
 	relay   *pb.RelayState
 	tallies map[string]*pb.ServiceTally // :: service → what was told of it
+
+	deferredUntil time.Time
 }
 
 // Welcomed begins the epoch for subscribers too.
@@ -137,7 +140,10 @@ func (r *Relay) tally() *pb.SubscribeRequest {
 		}
 		m.Services = append(m.Services, t)
 	}
-	if len(m.Services) == 0 {
+	if until := r.server.DeferredUntil(); until.After(now) && until.After(r.told.deferredUntil) {
+		r.told.deferredUntil, m.DeferredFor = until, durationpb.New(until.Sub(now))
+	}
+	if len(m.Services) == 0 && m.DeferredFor == nil {
 		return nil
 	}
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: m}}

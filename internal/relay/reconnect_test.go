@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -173,4 +174,55 @@ func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 			t.Errorf("%d clients are awaited for %s, want 1 for at most 30s", report.Disconnected, report.ExpectedWithin)
 		}
 	})
+}
+
+// New subscribers are admitted first, which defers the others beyond the leader's estimate.
+func TestReconnect_DeferredClientsCountUntilAdmitted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRegion(t, 10, 0, 12)
+		population, sessions := r.control.Population(), r.control.SessionCounts()
+		r.control.stop()
+		r.control = r.net.controlling(t, "control", second)
+		r.control.Remember(population, sessions)
+		for i := range 60 {
+			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", resolver.RelaysFirst, "control").Want([]string{"b"})
+		}
+		r.withdraw(t, second)
+	})
+}
+
+func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T) {
+	for relays, address := range []string{"control", "relay-0"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRegion(t, 1, relays, 0)
+			r.crashClient(t, address)
+			r.control.Publish(published(first, "a", 2, 1), view.Withdraws)
+			expect := func(after time.Duration, want int) {
+				t.Helper()
+				time.Sleep(after)
+				r.control.Missed() // called by every discovery tick
+				if got := r.control.MayPick("a", []string{"a0001"}).Callers; got != want {
+					t.Errorf("at %s: %d clients are awaited, want %d", address, got, want)
+				}
+			}
+			expect(time.Minute, 0)
+			r.addClient(t) // fills the admission window
+			time.Sleep(3 * time.Second)
+			conn, err := grpc.NewClient("passthrough:///"+address, r.net.dial("caller", "x")...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			hello := &pb.SubscribeRequest_Hello{Hello: &pb.SubscribeHello{Name: "x"}}
+			if err := stream.Send(&pb.SubscribeRequest{Message: hello}); err != nil {
+				t.Fatal(err)
+			}
+			expect(5*time.Second, 1)
+			expect(time.Minute, 0)
+		})
+	}
 }

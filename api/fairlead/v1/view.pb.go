@@ -2359,8 +2359,11 @@ func (x *RouteShare) GetRevisions() []string {
 // numbers are as they were told last is left out; it is said every 200 ms at
 // most.
 type RelayTally struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Services      []*ServiceTally        `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Services []*ServiceTally        `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
+	// The time until all subscribers whose admission the relay deferred should have retried. It is
+	// set only when that deadline changes.
+	DeferredFor   *durationpb.Duration `protobuf:"bytes,2,opt,name=deferred_for,json=deferredFor,proto3" json:"deferred_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2398,6 +2401,13 @@ func (*RelayTally) Descriptor() ([]byte, []int) {
 func (x *RelayTally) GetServices() []*ServiceTally {
 	if x != nil {
 		return x.Services
+	}
+	return nil
+}
+
+func (x *RelayTally) GetDeferredFor() *durationpb.Duration {
+	if x != nil {
+		return x.DeferredFor
 	}
 	return nil
 }
@@ -3192,10 +3202,11 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RouteShare\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"C\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x81\x01\n" +
 	"\n" +
 	"RelayTally\x125\n" +
-	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.ServiceTallyR\bservices\"\xdf\x01\n" +
+	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.ServiceTallyR\bservices\x12<\n" +
+	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xdf\x01\n" +
 	"\fServiceTally\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12 \n" +
 	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x125\n" +
@@ -3371,19 +3382,20 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	28, // 52: fairlead.v1.ViewChange.shares:type_name -> fairlead.v1.RouteShare
 	37, // 53: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
 	30, // 54: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.ServiceTally
-	31, // 55: fairlead.v1.ServiceTally.versions:type_name -> fairlead.v1.VersionTally
-	34, // 56: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	16, // 57: fairlead.v1.RosterEntry.away:type_name -> fairlead.v1.AwayReport
-	0,  // 58: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	1,  // 59: fairlead.v1.ViewService.Follow:input_type -> fairlead.v1.FollowRequest
-	13, // 60: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	9,  // 61: fairlead.v1.ViewService.Follow:output_type -> fairlead.v1.FollowResponse
-	21, // 62: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	61, // [61:63] is the sub-list for method output_type
-	59, // [59:61] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	39, // 55: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	31, // 56: fairlead.v1.ServiceTally.versions:type_name -> fairlead.v1.VersionTally
+	34, // 57: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	16, // 58: fairlead.v1.RosterEntry.away:type_name -> fairlead.v1.AwayReport
+	0,  // 59: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	1,  // 60: fairlead.v1.ViewService.Follow:input_type -> fairlead.v1.FollowRequest
+	13, // 61: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	9,  // 62: fairlead.v1.ViewService.Follow:output_type -> fairlead.v1.FollowResponse
+	21, // 63: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	62, // [62:64] is the sub-list for method output_type
+	60, // [60:62] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }

@@ -88,6 +88,9 @@ func (s *Server) tallyLocked(sub *subscriber, m *pb.RelayTally) error {
 		return status.Errorf(codes.PermissionDenied, "only a relay speaks for others, and %s/%s is none", sub.role, sub.name)
 	}
 	now, wave := s.now(), s.joinWaveLocked(lostSessions(m))
+	if d := m.GetDeferredFor(); d != nil {
+		s.deferrals.extend(now, d.AsDuration())
+	}
 	for _, x := range m.GetServices() {
 		h := sub.holds[x.GetService()] // a relay is never barred
 		if h == nil {

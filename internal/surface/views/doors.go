@@ -15,6 +15,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/admission"
+	"github.com/fairlead-platform/fairlead/internal/routing"
 )
 
 // Doors are where one may subscribe, and how many there are known to be who do.
@@ -190,6 +191,10 @@ func (s *Server) admit(role string, hello *pb.SubscribeHello) error {
 		return nil
 	}
 	s.gate.refused[c]++
+	if role == RoleRelay || c == admission.Rest { // it, or its subscribers, may be using cached views
+		// Clients add up to a tenth as jitter, and may then have to find another server.
+		s.deferrals.extend(s.now(), retry+retry/10+routing.Grace+admission.Window)
+	}
 	st := status.Newf(codes.ResourceExhausted, "more subscribers come at once than %d in %s: come back after %s", s.gate.rule.Limit(), admission.Window, retry.Round(time.Millisecond))
 	with, err := st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(retry)})
 	if err != nil {

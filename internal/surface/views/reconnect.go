@@ -21,7 +21,10 @@ func sessionID(key string) uint64 {
 func (s *Server) sessionsLocked(service string) *sessions {
 	x := s.sessions[service]
 	if x == nil {
-		x = &sessions{connections: map[uint64]int{}, missing: map[uint64]absence{}}
+		x = &sessions{
+			deferrals: &s.deferrals, connections: map[uint64]int{},
+			missing: map[uint64]absence{}, overdue: map[uint64]absence{},
+		}
 		s.sessions[service] = x
 	}
 	return x
@@ -36,12 +39,15 @@ func (s *Server) SessionCounts() map[string]int {
 	counts := map[string]int{}
 	for name, x := range s.sessions {
 		// Subscribers can name services that do not exist; those must not grow the record.
-		if t := s.topics[name]; t != nil && t.newest != nil || x.inheritedUntil > 0 {
+		if t := s.topics[name]; t != nil && t.newest != nil || x.inheritedAbsence.wave != nil {
 			counts[name] = len(x.connections) + x.absent()
 		}
 	}
 	return counts
 }
+
+// DeferredUntil returns when all subscribers whose admission was deferred should have retried.
+func (s *Server) DeferredUntil() time.Time { return s.began.Add(s.deferrals.until()) }
 
 // inheritLocked starts waiting for the previous leader's sessions.
 func (s *Server) inheritLocked(counts map[string]int) {
@@ -49,10 +55,11 @@ func (s *Server) inheritLocked(counts map[string]int) {
 	for _, n := range counts {
 		total += max(0, n)
 	}
-	a := absence{since: s.now(), wave: s.joinWaveLocked(min(total, s.population.Known()))}
+	w := *s.joinWaveLocked(min(total, s.population.Known()))
+	a := absence{name: "of the previous leader", since: s.now(), wave: &w}
 	for name, n := range counts {
 		x := s.sessionsLocked(name)
-		x.inherited, x.inheritedUntil = max(0, n), a.deadline()
+		x.inherited, x.inheritedAbsence = max(0, n), a
 	}
 }
 
@@ -82,7 +89,7 @@ func (s *Server) expireLocked() {
 				t.ledger.LeaveAll(owes, n)
 			}
 		}
-		if len(x.connections)+x.absent() == 0 {
+		if len(x.connections)+x.absent()+len(x.overdue)+x.inheritedOverdue == 0 {
 			delete(s.sessions, name)
 		}
 		absent += x.absent()

@@ -78,6 +78,8 @@ type Server struct {
 	cfg  Config
 	gate gate
 
+	deferrals deferrals
+
 	// mu is held for writing, except by what every stream does all the time: its
 	// sender takes changes, and its reader takes in acknowledgements. These hold it
 	// for reading, so that nobody waits for one that is slow; what either of them

@@ -2,6 +2,8 @@ package views
 
 import (
 	"fmt"
+	"maps"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/budget"
@@ -18,8 +20,13 @@ type sessions struct {
 	missing     map[uint64]absence
 	// inherited counts the previous leader's sessions that have not returned. Their IDs and
 	// versions are unknown.
-	inherited      int
-	inheritedUntil time.Duration
+	inherited        int
+	inheritedAbsence absence
+	// Overdue sessions have missed their deadline and left the ledger. They are retained for
+	// maxAbsence, and count as stale again if admissions are deferred.
+	overdue          map[uint64]absence
+	inheritedOverdue int
+	deferrals        *deferrals
 	// catchUpUntil is when the session that returned last must have acknowledged the newest view.
 	catchUpUntil time.Duration
 }
@@ -33,8 +40,25 @@ type absence struct {
 	wave    *wave
 }
 
-func (a absence) deadline() time.Duration {
-	return min(a.wave.admitted+a.wave.slack, a.since+routing.Grace+routing.MaxExtension)
+// maxAbsence is the longest time that a disconnected session counts as stale.
+const maxAbsence = routing.Grace + routing.MaxExtension
+
+func (x *sessions) deadline(a absence) time.Duration {
+	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.until()), a.since+maxAbsence)
+}
+
+// deferrals records when all subscribers that were told to wait should have retried. A subscriber
+// names its services only after admission, so this time applies to every missing session.
+// It is safe for concurrent use.
+type deferrals struct{ deadline atomic.Int64 }
+
+func (d *deferrals) until() time.Duration { return time.Duration(d.deadline.Load()) }
+
+func (d *deferrals) extend(now, wait time.Duration) {
+	next := int64(now + min(wait, maxAbsence))
+	for old := d.deadline.Load(); old < next && !d.deadline.CompareAndSwap(old, next); {
+		old = d.deadline.Load()
+	}
 }
 
 // wave is a group of sessions that compete for readmission. They return in random order, so they
@@ -51,17 +75,26 @@ func (x *sessions) connect(id uint64, cached bool, now time.Duration) (owes budg
 	if x.connections[id] > 1 {
 		return owes, false
 	}
-	if owes, returned = x.forget(id, cached); returned {
+	_, overdue := x.overdue[id]
+	overdue = overdue || cached && x.inheritedOverdue > 0
+	if owes, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.until() {
 		x.catchUpUntil = now + routing.Grace
 	}
 	return owes, returned
 }
 
-// forget stops waiting for a session, and reports whether it was awaited.
+// forget stops waiting for a session, and reports whether the ledger still awaited it.
 func (x *sessions) forget(id uint64, cached bool) (owes budget.Number, awaited bool) {
 	if a, ok := x.missing[id]; ok {
 		delete(x.missing, id)
 		return a.owes, true
+	}
+	if _, ok := x.overdue[id]; ok {
+		delete(x.overdue, id)
+		return owes, false
+	}
+	if cached && x.inheritedOverdue > 0 {
+		x.inheritedOverdue--
 	}
 	if cached && x.inherited > 0 {
 		x.inherited--
@@ -92,14 +125,20 @@ func (x *sessions) addStale(p *routing.Pickers, n budget.Number, now time.Durati
 		return
 	}
 	byName := map[string]int{}
-	if x.inherited > 0 && now < x.inheritedUntil {
-		byName["of the previous leader"] = x.inherited
-		p.For = max(p.For, x.inheritedUntil-now)
-	}
-	for _, a := range x.missing {
-		if left := a.deadline() - now; left > 0 && a.applied.Before(n) {
-			byName[a.name]++
+	add := func(a absence, count int) {
+		if left := x.deadline(a) - now; left > 0 {
+			byName[a.name] += count
 			p.For = max(p.For, left)
+		}
+	}
+	if count := x.inherited + x.inheritedOverdue; count > 0 {
+		add(x.inheritedAbsence, count)
+	}
+	for _, absences := range []map[uint64]absence{x.missing, x.overdue} {
+		for _, a := range absences {
+			if a.applied.Before(n) {
+				add(a, 1)
+			}
 		}
 	}
 	for name, count := range byName {
@@ -118,25 +157,31 @@ func (x *sessions) awaited(id uint64, now time.Duration) time.Duration {
 	if x == nil || x.missing[id].wave == nil {
 		return 0
 	}
-	return max(0, x.missing[id].deadline()-now)
+	return max(0, x.deadline(x.missing[id])-now)
 }
 
-// expire removes overdue sessions and returns their number by ledger position.
+// expire marks sessions as overdue and returns their number by ledger position.
 func (x *sessions) expire(now time.Duration) map[budget.Number]int {
 	expired := map[budget.Number]int{}
-	if x.inherited > 0 && now >= x.inheritedUntil {
-		expired[budget.Number{}], x.inherited = x.inherited, 0
+	if x.inherited > 0 && now >= x.deadline(x.inheritedAbsence) {
+		expired[budget.Number{}] = x.inherited
+		x.inheritedOverdue, x.inherited = x.inherited, 0
 	}
 	for id, a := range x.missing {
-		if now >= a.deadline() {
+		if now >= x.deadline(a) {
+			x.overdue[id] = a
 			expired[a.owes]++
 			delete(x.missing, id)
 		}
 	}
+	maps.DeleteFunc(x.overdue, func(_ uint64, a absence) bool { return now >= a.since+maxAbsence })
+	if now >= x.inheritedAbsence.since+maxAbsence {
+		x.inheritedOverdue = 0
+	}
 	return expired
 }
 
-// absent counts the missing sessions, including overdue ones that expire has not removed yet.
+// absent counts the missing sessions, including those that expire has yet to mark as overdue.
 // x may be nil.
 func (x *sessions) absent() int {
 	if x == nil {
