@@ -126,7 +126,8 @@ func stopUnconfirmed(host, slot string) error {
 			"run `fairlead hosts retire %[1]s`", host, slot)
 }
 
-// awaitAllReports gives every host time to report its processes to a new leader.
+// awaitAllReports gives every host time to report its processes to a new leader. After a restore
+// the store does not show where the service runs, so a missing report is a failure.
 func (j *job) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	var hosts []service.Slot
 	for _, name := range j.mirror.hostNames() {
@@ -134,7 +135,13 @@ func (j *job) awaitAllReports(ctx context.Context, r *saga.Run) error {
 			hosts = append(hosts, service.Slot{Host: name})
 		}
 	}
-	return j.awaitReports(ctx, r, hosts)
+	if err := j.awaitReports(ctx, r, hosts); err != nil || !j.snapshot().Routes.Value.Withheld {
+		return err
+	}
+	if missing := j.unreportedHosts(j.world()); len(missing) > 0 {
+		return failure(service.FailureHostUnreachable, "%s", unreportedText(missing[0]))
+	}
+	return nil
 }
 
 // stopPredecessors stops the service's leaving slots and waits until no process runs outside

@@ -32,12 +32,19 @@ func (j *job) repairRoutes(ctx context.Context, work service.Work) error {
 
 // repairSlots assigns again what hosts have lost, and gives them a moment to say so.
 func (j *job) repairSlots(ctx context.Context, work service.Work) error {
+	exclusive := j.snapshot().Revision(work.Revision).Value.Exclusive()
+	if wait := reportWait - time.Since(j.term.began); exclusive && wait > 0 {
+		pause(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
+	}
 	if s := j.snapshot(); len(s.Unrecorded(j.world())) > 0 {
 		if err := j.withholdRestoredRoutes(ctx, s); err != nil {
 			return err
 		}
 	}
 	rev := j.snapshot().Revision(work.Revision).Value
+	if exclusive && j.snapshot().Routes.Value.Withheld {
+		return nil // planned again when the routes are published
+	}
 	lost := rev.Lost(j.world())
 	if err := j.reassign(ctx, rev, lost, work.Reason); err != nil {
 		return err

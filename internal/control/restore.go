@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -59,10 +60,15 @@ func (t *term) releaseRestoredRoutes(ctx context.Context) {
 	}
 	w := t.world()
 	progress := t.restoreProgress(w)
+	t.recordHosts(ctx, progress.Unreported)
 	var pending []string
+	blocked := ""
 	for _, s := range withheld {
 		if s.RestorePending(w, progress) {
 			pending = append(pending, s.Service)
+			if s.Revision(service.Lead(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
+				blocked = " Exclusive services cannot start: " + unreportedText(progress.Unreported[0]) + "."
+			}
 			continue
 		}
 		routes := s.Publish(s.Routes.Value.Plan, s.Routes.Value.Saga, "restored from a backup", w)
@@ -78,17 +84,47 @@ func (t *term) releaseRestoredRoutes(ctx context.Context) {
 	}
 	if slices.Sort(pending); len(pending) > 0 {
 		t.alarm(alarmRestore, fmt.Sprintf("Waiting for the restored revisions of %s. Clients use cached "+
-			"routes and views meanwhile. Run `fairlead explain %s`.", plural(len(pending), "service"), pending[0]))
+			"routes and views meanwhile. Run `fairlead explain %s`.", plural(len(pending), "service"), pending[0])+blocked)
 	}
 }
 
 const alarmRestore = "restore"
 
+// unreportedHosts returns the hosts, known to the store or to a gateway, whose instances are unknown.
+func (t *term) unreportedHosts(w *service.World) []string {
+	names := slices.AppendSeq(t.mirror.hostNames(), maps.Keys(w.Polls))
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
+		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)
+	})
+}
+
+func unreportedText(host string) string {
+	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+
+		"reconnect it, or shut it down and run `fairlead hosts retire %[1]s`", host)
+}
+
+// recordHosts stores the hosts that joined after the backup. They then remain known if gateways
+// lose contact with them or the leader changes, and an operator can retire them.
+func (t *term) recordHosts(ctx context.Context, names []string) {
+	for _, name := range names {
+		if t.mirror.host(name).Version != 0 {
+			continue
+		}
+		host := service.Host{Name: name, Entered: time.Now()}
+		_, err := t.led.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
+		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
+			t.c.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
+		}
+	}
+}
+
 func (t *term) restoreProgress(w *service.World) service.RestoreProgress {
 	elapsed := time.Since(t.began)
 	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Gone[host] && !w.IsRetired(host) }
 	return service.RestoreProgress{
-		Elapsed: elapsed,
+		Elapsed:    elapsed,
+		Unreported: t.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
 		HostsReported: elapsed >= reportWait && !slices.ContainsFunc(t.mirror.hostNames(), awaited),
 		Ready: func(i service.Instance) bool {

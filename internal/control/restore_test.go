@@ -203,3 +203,85 @@ func TestRestore_ExclusiveRevisionsDoNotOverlap(t *testing.T) {
 		r.serves(time.Minute, "hello", "hello-00001")
 	})
 }
+
+// afterRestoreWithAbsentHost restores a backup in which an exclusive service runs on host a. It has
+// since moved to host b, which is not in the backup and does not reach the new leader.
+func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restoreRig)) {
+	inRegion(t, 1, func(base *rig) {
+		r := &restoreRig{rig: base}
+		r.unheard("b")
+		r.control = r.start(options{})
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Instances = []string{"one"}, 1
+			d.Template.Handover = service.HandoverExclusive
+		})
+		r.serves(time.Minute, "hello", "hello-00001")
+		time.Sleep(5 * time.Second)
+		backup := r.backup()
+		r.hosts.Connect("b")
+		if _, err := r.control.AdmitHost(r.t.Context(), service.Host{Name: "a"}, view.Epoch{}); err != nil {
+			r.t.Fatal(err)
+		}
+		if err := r.control.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+		r.deploy("hello", "two")
+		r.serves(time.Minute, "hello", "hello-00002")
+		r.control.stop()
+		r.unheard("b")
+		if seenByGateway {
+			r.gateways.Gateway("g1").Polled("a", "b")
+		}
+		r.disk, r.store = backup, backup.Open()
+		r.control = r.start(options{})
+		time.Sleep(3 * time.Second)
+		r.gateways.Gateway("g1").Polled("a")
+		f(r)
+	})
+}
+
+func TestRestore_ExclusiveRevisionWaitsForUnreportedHost(t *testing.T) {
+	for _, retire := range []bool{false, true} {
+		afterRestoreWithAbsentHost(t, true, func(r *restoreRig) {
+			time.Sleep(2 * time.Minute)
+			r.control.stop() // the wait must survive a restart
+			r.control = r.start(options{})
+			time.Sleep(2 * time.Minute)
+			if r.runningOf("hello-00001") > 0 {
+				r.t.Fatal("the restored revision started before host b reported")
+			}
+			if !retire {
+				r.hosts.Connect("b")
+			} else if err := r.control.RetireHost(r.t.Context(), "b"); err != nil {
+				r.t.Fatal(err)
+			}
+			r.within(15*time.Second, "the restored revision runs", func() bool { return r.runningOf("hello-00001") > 0 })
+			if !retire && r.runningOf("hello-00002") > 0 {
+				r.t.Fatal("both revisions are running")
+			}
+		})
+	}
+}
+
+func TestRestore_ExclusiveDeployDoesNotBypassUnreportedHost(t *testing.T) {
+	afterRestoreWithAbsentHost(t, true, func(r *restoreRig) {
+		r.deploy("hello", "three")
+		time.Sleep(time.Minute)
+		if running := r.hosts.Running(); len(running) != 1 || running[0].Host != "b" {
+			r.t.Fatalf("running = %+v, want only the instance on host b", running)
+		}
+		r.hosts.Connect("b")
+		r.within(2*time.Minute, "the service runs on host a only", func() bool {
+			running := r.hosts.Running()
+			return len(running) == 1 && running[0].Host == "a" && r.answered("hello", "g1")
+		})
+	})
+}
+
+func TestRestore_StrayOfExclusiveServiceStopsPromptly(t *testing.T) {
+	afterRestoreWithAbsentHost(t, false, func(r *restoreRig) {
+		time.Sleep(20 * time.Second)
+		r.hosts.Connect("b")
+		r.within(10*time.Second, "the stray stops", func() bool { return r.runningOf("hello-00002") == 0 })
+	})
+}

@@ -3,6 +3,7 @@ package service
 import (
 	"fmt"
 	"slices"
+	"time"
 )
 
 // displaced reports whether r must stay stopped because another revision has the traffic and one
@@ -22,6 +23,21 @@ func (r Revision) Predecessors(w *World) []Instance {
 		})
 		return current || i.State == InstanceExited || w.IsRetired(i.Host)
 	})
+}
+
+// exclusiveStrayAfter gives a host time to report that a stopped slot is draining, so that a second
+// stop does not change its drain timeout.
+const exclusiveStrayAfter = 2 * time.Second
+
+// strayDelay returns how long a process may run without a slot before it is stopped.
+func (s *Snapshot) strayDelay(i Instance, w *World) time.Duration {
+	switch lead := s.Revision(Lead(s.Catalog.Value.Traffic)).Value; {
+	case s.startBlocked(lead, w):
+		return 0 // requests are queued until the strays have stopped
+	case lead.Exclusive() && i.State != InstanceDraining:
+		return exclusiveStrayAfter
+	}
+	return StrayAfter
 }
 
 // ReplaceSlots moves each of the old slots to Leaving and adds a new one on the same host.

@@ -360,14 +360,10 @@ func (s *Snapshot) Strays(w *World) []Instance {
 	if s.Routes.Value.Withheld {
 		return nil
 	}
-	delay := StrayAfter
-	if s.startBlocked(s.Revision(Lead(s.Catalog.Value.Traffic)).Value, w) {
-		delay = 0 // requests are queued until the strays have stopped
-	}
 	var out []Instance
 	var reach *Reach
 	for _, i := range w.Of[s.Service] {
-		if i.State == InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < delay {
+		if i.State == InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < s.strayDelay(i, w) {
 			continue
 		}
 		if reach == nil {

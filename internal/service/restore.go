@@ -32,6 +32,8 @@ type RestoreProgress struct {
 	Elapsed time.Duration
 	// HostsReported is true once every host has reported its instances or is considered lost.
 	HostsReported bool
+	// Unreported lists the known hosts whose instances are unknown, including lost hosts.
+	Unreported []string
 	// Ready reports whether an instance can take traffic.
 	Ready func(Instance) bool
 }
@@ -49,6 +51,9 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 		}
 		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.ReadyDeadline() {
 			continue
+		}
+		if rev.Exclusive() && len(p.Unreported) > 0 {
+			return true // any of these hosts may run an instance that the backup does not record
 		}
 		// An exclusive revision cannot become ready until the running one has stopped.
 		if !p.HostsReported || !rev.Exclusive() && len(s.unroutedInstances(w)) > 0 {
