@@ -12,6 +12,7 @@ import (
 var healthReasons = map[service.HealthReason]string{
 	service.ReasonNotObserved:         "not observed yet",
 	service.ReasonNoRevision:          "no revision has traffic",
+	service.ReasonRestoring:           "restoring from a backup",
 	service.ReasonNoInstances:         "no instances",
 	service.ReasonHostUnreachable:     "host unreachable",
 	service.ReasonHostRevoked:         "host revoked",

@@ -151,6 +151,8 @@ func (e *explainer) summary() string {
 		return fmt.Sprintf("this store does not know it, and gateway %s serves it", e.orphans()[0])
 	case d.Deleted:
 		return "it is being deleted"
+	case e.s.Routes.Value.Withheld:
+		return "restoring from a backup; gateways and clients use their cached routes and views"
 	case e.s.Routes.Value.Held():
 		return e.hold()[0] + "; " + e.heldFor()[0]
 	case busy && r.State == saga.Waiting:

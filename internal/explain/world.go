@@ -87,6 +87,8 @@ func (e *explainer) byTable(v view.Version) string {
 	switch {
 	case v.Zero():
 		return "no table yet"
+	case e.s.Routes.Value.Withheld:
+		return "its cached route from before the restore, if it has one"
 	case v.Incarnation != e.w.Incarnation || v.Counter > e.w.Sequence:
 		return fmt.Sprintf("table %s, which this store never published", v)
 	}

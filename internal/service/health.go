@@ -18,6 +18,7 @@ type HealthReason string
 const (
 	ReasonNotObserved         HealthReason = "NotObserved"
 	ReasonNoRevision          HealthReason = "NoRevision"
+	ReasonRestoring           HealthReason = "Restoring"
 	ReasonNoInstances         HealthReason = "NoInstances"
 	ReasonHostUnreachable     HealthReason = "HostUnreachable"
 	ReasonHostRevoked         HealthReason = "HostRevoked"
@@ -44,6 +45,9 @@ type Health struct {
 	HostRevoked bool
 	// Observed is false if this control plane has no current information about the instances.
 	Observed bool
+	// Restoring is true while restored routes are withheld. Clients may then be using instances
+	// other than the counted ones.
+	Restoring bool
 	// NoRevision is true if no revision has traffic yet.
 	NoRevision bool
 	// NoneEligible is true if instances have verdicts and none of them is healthy.
@@ -74,6 +78,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 	switch {
 	case !h.Observed:
 		return HealthUnknown, ReasonNotObserved
+	case h.Restoring:
+		return HealthUnknown, ReasonRestoring
 	case h.NoRevision:
 		return HealthDown, ReasonNoRevision
 	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:

@@ -12,7 +12,7 @@ import (
 )
 
 // deployedHealth returns the health of a service that runs on hosts.
-func (a *API) deployedHealth(c service.Catalog, revisions []service.Revision, w *service.World) service.Health {
+func (a *API) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, w *service.World) service.Health {
 	if !a.Leader.Leading() {
 		return service.Health{}
 	}
@@ -21,7 +21,9 @@ func (a *API) deployedHealth(c service.Catalog, revisions []service.Revision, w 
 	for _, s := range all {
 		verdicts[s.ID] = instanceHealth(s)
 	}
-	return service.DeployedHealth(c, revisions, w, verdicts)
+	h := service.DeployedHealth(c, revisions, w, verdicts)
+	h.Restoring = routes.Withheld
+	return h
 }
 
 // registeredHealth returns the health of a leased or external service.
@@ -45,7 +47,7 @@ func (a *API) snapshotHealth(s *service.Snapshot, w *service.World) service.Heal
 	for i, r := range s.Revisions {
 		revisions[i] = r.Value
 	}
-	return a.deployedHealth(s.Catalog.Value, revisions, w)
+	return a.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, w)
 }
 
 func instanceHealth(s discovery.Standing) service.InstanceHealth {

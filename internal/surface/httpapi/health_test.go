@@ -58,6 +58,10 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 				t.Error(err)
 			}
 		}, down, service.ReasonHostRevoked, 0},
+		"restored routes withheld": {func(w *world) {
+			w.hosts[0].Instances = nil
+			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})
+		}, unknown, service.ReasonRestoring, 0},
 		"one exited": {func(w *world) {
 			w.hosts[0].Instances[0].State = service.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},

@@ -45,10 +45,18 @@ func (a *API) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.Li
 	if err != nil {
 		return nil, err
 	}
+	stored, _, err := list[service.Routes](ctx, a.Store, service.KindRoutes, nil)
+	if err != nil {
+		return nil, err
+	}
+	routes := make(map[string]service.Routes, len(stored))
+	for _, r := range stored {
+		routes[r.Service] = r
+	}
 	out := &fairleadv1.ListServicesResponse{}
 	for _, d := range desired {
 		s := sum.of(d)
-		s.Health = healthTo(a.deployedHealth(sum.catalogs[d.Service], sum.revisions[d.Service], sum.world))
+		s.Health = healthTo(a.deployedHealth(sum.catalogs[d.Service], routes[d.Service], sum.revisions[d.Service], sum.world))
 		s.Url = a.url(service.LocalHost(d.Service))
 		out.Services = append(out.Services, s)
 	}

@@ -52,7 +52,11 @@ func (a *API) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.Get
 	if err != nil {
 		return nil, err
 	}
-	health := a.deployedHealth(catalog, revisions, w)
+	routes, _, _, err := get[service.Routes](ctx, a.Store, service.KindRoutes, name)
+	if err != nil {
+		return nil, err
+	}
+	health := a.deployedHealth(catalog, routes, revisions, w)
 	out.Health, out.Alarms = healthTo(health), append(healthAlerts(health), out.Alarms...)
 	out.Revisions = revisionsTo(revisions)
 	out.Notes = gathered(revisions, map[string]service.Catalog{name: catalog}, w)
