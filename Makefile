@@ -10,6 +10,9 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 # CONTRIBUTING.md describes the test tiers. Tests mostly wait, so run two for each CPU.
 JOBS ?= $(shell echo $$((2 * $$(nproc))))
 GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
+# The race detector can crash when two threads fire timers of one synctest bubble
+# (https://go.dev/issue/78156). It still finds races with -cpu 1, and child processes use all CPUs.
+RACE := -race -cpu 1
 ALL_TAGS := integration,slow,privileged
 CRASHPOINTS := ./internal/control/crashpoints
 
@@ -29,7 +32,7 @@ test: ## run the fast tests, which need only Go and no privileges
 .PHONY: test-integration
 test-integration: ## run tests with the race detector, PostgreSQL and single crash points
 	@scripts/deps.sh integration
-	$(GOTEST) -tags integration -race -skip '^TestCrashpoints$$' ./...
+	$(GOTEST) -tags integration $(RACE) -skip '^TestCrashpoints$$' ./...
 	$(GOTEST) -tags integration -run '^TestCrashpoints$$' $(CRASHPOINTS)
 
 .PHONY: test-all
@@ -38,7 +41,7 @@ test-all: test-integration ## run every test, including slow ones and those that
 	$(GOTEST) -tags $(ALL_TAGS) $$(go list ./... | grep -vE '/(crashpoints|e2e)$$')
 	$(GOTEST) -tags $(ALL_TAGS) ./e2e
 	$(GOTEST) -tags $(ALL_TAGS) $(CRASHPOINTS) -pairs=sample
-	$(GOTEST) -tags $(ALL_TAGS) -race -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
+	$(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: lint
 lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking

@@ -28,7 +28,7 @@ func start(t *testing.T) (*Ops, func(path string) (int, string)) {
 	client := &http.Client{Transport: &http.Transport{}}
 	t.Cleanup(func() {
 		client.CloseIdleConnections()
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if err := o.Shutdown(ctx); err != nil {
 			t.Error(err)

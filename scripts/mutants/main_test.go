@@ -1,8 +1,8 @@
 package main
 
 import (
+	"bytes"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 )
@@ -28,9 +28,9 @@ func declares(t *testing.T, pkg, test string) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := regexp.MustCompile(`(?m)^func ` + test + `\(t `)
+	want := []byte("\nfunc " + test + "(t ")
 	for _, f := range files {
-		if b, err := os.ReadFile(pkg + "/" + f.Name()); err == nil && want.Match(b) {
+		if b, err := os.ReadFile(pkg + "/" + f.Name()); err == nil && bytes.Contains(b, want) {
 			return true
 		}
 	}

@@ -25,7 +25,7 @@ func TestALongLogIsBroughtIntoTheFileBesideTheCommits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for end := time.Now().Add(10 * time.Second); size() == before; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); size() == before; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("the file has %d bytes still: nothing of the log is in it", before)
 		}

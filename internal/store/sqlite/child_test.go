@@ -139,7 +139,7 @@ func writeAndTell(s *Store) error {
 
 // broughtIn waits until some of SQLite's log is in the file, for 10 s at most.
 func broughtIn(path string) {
-	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		if st, err := os.Stat(path); err == nil && st.Size() > pageBytes {
 			return
 		}

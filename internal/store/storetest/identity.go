@@ -183,7 +183,12 @@ func testLeft(t *testing.T, h Harness) {
 	all.Wait()
 	list, sequence := f.list("thing")
 	same(t, len(list), 200)
-	same(t, sequence, uint64(200)) // each was done once
+	// Sequence numbers may have gaps, so count the commits: the 200th must be the last.
+	w := f.watch(0)
+	for range 199 {
+		f.next(w)
+	}
+	same(t, f.next(w).Sequence, sequence)
 }
 
 // leaveUntilDone applies the named document under one identity, at first with

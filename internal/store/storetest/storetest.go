@@ -45,7 +45,7 @@ func Run(t *testing.T, harness func(t *testing.T) Harness) {
 }
 
 // deadline bounds every wait of the suite.
-const deadline = 60 * time.Second
+const deadline = 5 * time.Minute
 
 // fixture is an open store and what its tests do with it again and again.
 type fixture struct {

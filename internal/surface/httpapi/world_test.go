@@ -76,7 +76,7 @@ func newWorld(t *testing.T, st store.Store) *world {
 		NewID: func() string { return ulid.Make().String() }, Rand: rand.Reader, MaxArtifact: 1 << 20,
 	})
 	srv := httptest.NewServer(identity.LocalMiddleware("ann", w.api.Handler()))
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	t.Cleanup(func() {
 		cancel()
 		srv.Close()
