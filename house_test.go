@@ -71,6 +71,7 @@ var arrow = map[string]struct {
 	"internal/hosttest":        {imports: []string{"view", "internal/service", "internal/control", "internal/host", "internal/fault"}},
 	"internal/gatewaytest":     {imports: []string{"view", "internal/service", "internal/control", "internal/lease"}},
 	"internal/porttest":        {},
+	"internal/grpctest":        {},
 	"internal/historytest":     {imports: []string{"internal/service"}},
 	"scripts/mutants":          {},
 	"internal/cli":             {imports: []string{"api/...", "internal/fault", "internal/daemon", "internal/service", "internal/identity", "internal/credential", "internal/telemetry"}},

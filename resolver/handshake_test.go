@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/identity"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
@@ -69,7 +70,7 @@ func subscribed(t *testing.T, address string, by credentials.TransportCredential
 	g := grpc.NewServer(grpc.Creds(by))
 	s.Register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	return s, sync.OnceFunc(func() {
 		g.Stop()
 		if err := <-done; err != nil {

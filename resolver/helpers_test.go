@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/internal/surface/stream"
@@ -69,7 +70,7 @@ func serve(t *testing.T, address string, admit func(service.GatewayState) (view.
 	g := grpc.NewServer()
 	c.Register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	var stopped atomic.Bool
 	c.stop = func() {
 		if stopped.CompareAndSwap(false, true) {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -47,7 +48,7 @@ func publishing(t *testing.T, address string, e view.Epoch) *plane {
 	g := grpc.NewServer()
 	p.Register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	p.stop = sync.OnceFunc(func() {
 		g.Stop()
 		if err := <-done; err != nil {

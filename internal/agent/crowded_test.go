@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/fairlead-platform/fairlead/internal/agent"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
@@ -46,7 +47,7 @@ func crowded(t *testing.T) (address string, full *atomic.Bool) {
 	g := grpc.NewServer()
 	s.Register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	t.Cleanup(func() {
 		g.Stop()
 		if err := <-done; err != nil {

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
 
@@ -83,7 +84,7 @@ func overGRPC(t *testing.T, err error) error {
 	}
 	srv := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return ToGRPC(err) }))
 	ended := make(chan error, 1)
-	go func() { ended <- srv.Serve(ln) }()
+	go func() { ended <- grpctest.Serve(srv, ln) }()
 	conn, cerr := grpc.NewClient("passthrough:///"+ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if cerr != nil {
 		t.Fatal(cerr)

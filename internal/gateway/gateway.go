@@ -141,7 +141,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 		}
 	})
 	serving.Go(func() {
-		if err := g.grpc.Serve(g.cfg.Watch(g.poll, "hosts")); err != nil {
+		if err := g.grpc.Serve(g.cfg.Watch(g.poll, "hosts")); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 			failed <- fmt.Errorf("cannot serve hosts: %w", err)
 		}
 	})

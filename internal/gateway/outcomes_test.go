@@ -17,6 +17,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
 
@@ -83,7 +84,7 @@ func (r *rig) reports(control func(address string) string) *witness {
 	s := grpc.NewServer()
 	pb.RegisterEvidenceServiceServer(s, w)
 	served := make(chan error, 1)
-	go func() { served <- s.Serve(l) }()
+	go func() { served <- grpctest.Serve(s, l) }()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	to := gateway.Reports{

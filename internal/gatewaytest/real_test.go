@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/fairlead-platform/fairlead/internal/gatewaytest"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/surface/stream"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
@@ -70,7 +71,7 @@ func (w *realWorld) Control(cfg gatewaytest.PortConfig) gatewaytest.Control {
 		w:      w, grpc: grpc.NewServer(stream.ServerOptions()...), done: make(chan error, 1),
 	}
 	c.Register(c.grpc)
-	go func() { c.done <- c.grpc.Serve(l) }()
+	go func() { c.done <- grpctest.Serve(c.grpc, l) }()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.backend = l.Addr().String()

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
@@ -53,7 +54,7 @@ func (g *gateway) listen(t *testing.T, addr string) {
 	}
 	g.addr, g.serve, g.served = l.Addr().String(), grpc.NewServer(), make(chan error, 1)
 	pb.RegisterPollServiceServer(g.serve, g)
-	go func() { g.served <- g.serve.Serve(l) }()
+	go func() { g.served <- grpctest.Serve(g.serve, l) }()
 }
 
 func (g *gateway) stop(t *testing.T) {

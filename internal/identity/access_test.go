@@ -17,6 +17,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 )
 
 // procedures is every procedure of the wire contract, by service.
@@ -278,7 +279,7 @@ func servePoll(t *testing.T, k *Keystore, g Guard) string {
 	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(ServerOptions{Revoked: g.Revoked})),
 		grpc.StreamInterceptor(g.Stream), grpc.UnknownServiceHandler(echoStream))
 	ended := make(chan error, 1)
-	go func() { ended <- srv.Serve(ln) }()
+	go func() { ended <- grpctest.Serve(srv, ln) }()
 	t.Cleanup(func() {
 		srv.Stop()
 		if err := <-ended; err != nil {

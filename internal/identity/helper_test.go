@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 )
 
 func TestMain(m *testing.M) {
@@ -148,7 +150,7 @@ func startPlane(t *testing.T, change func(*plane)) *plane {
 	rpc.RegisterService(echoService(), nil)
 	web := &http.Server{Handler: guard.HTTP(http.HandlerFunc(echoHTTP))}
 	var running sync.WaitGroup
-	running.Go(func() { expectEnd(t, rpc.Serve(roles), nil) })
+	running.Go(func() { expectEnd(t, grpctest.Serve(rpc, roles), nil) })
 	running.Go(func() { expectEnd(t, web.Serve(others), http.ErrServerClosed) })
 	t.Cleanup(func() {
 		rpc.Stop()

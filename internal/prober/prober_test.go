@@ -16,6 +16,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/fairlead-platform/fairlead/internal/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 )
 
@@ -90,7 +91,7 @@ func TestEachKindOfLookSaysWhatItSaw(t *testing.T) {
 	l := listener(t)
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		if err := calls.Serve(l); err != nil {
+		if err := grpctest.Serve(calls, l); err != nil {
 			t.Error(err)
 		}
 	})

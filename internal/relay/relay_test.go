@@ -19,6 +19,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/admission"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/porttest"
 	"github.com/fairlead-platform/fairlead/internal/relay"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
@@ -87,7 +88,7 @@ func (w *wires) listening(t testing.TB, address string, register func(*grpc.Serv
 	g := grpc.NewServer()
 	register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	stop = sync.OnceFunc(func() {
 		g.Stop()
 		if err := <-done; err != nil {

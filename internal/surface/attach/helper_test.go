@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/service"
@@ -134,7 +135,7 @@ func newPlane(t *testing.T, artifacts map[string][]byte, edits ...func(*attach.C
 	p.serve = grpc.NewServer()
 	p.Register(p.serve)
 	served := make(chan error, 1)
-	go func() { served <- p.serve.Serve(l) }()
+	go func() { served <- grpctest.Serve(p.serve, l) }()
 	t.Cleanup(func() {
 		p.stopHosts(t)
 		p.serve.Stop()

@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gatewaytest"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/service"
 	"github.com/fairlead-platform/fairlead/internal/surface/stream"
 	"github.com/fairlead-platform/fairlead/internal/wire"
@@ -61,7 +62,7 @@ func serve(t testing.TB, cfg stream.Config) (*stream.Server, pb.ViewServiceClien
 	g := grpc.NewServer(stream.ServerOptions()...)
 	s.Register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

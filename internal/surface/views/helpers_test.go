@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/surface/views"
 	"github.com/fairlead-platform/fairlead/internal/wire"
 	"github.com/fairlead-platform/fairlead/view"
@@ -81,7 +82,7 @@ func listen(t testing.TB, cfg views.Config) (s *views.Server, address string) {
 	g := grpc.NewServer()
 	s.Register(g)
 	done := make(chan error, 1)
-	go func() { done <- g.Serve(l) }()
+	go func() { done <- grpctest.Serve(g, l) }()
 	t.Cleanup(func() {
 		g.Stop()
 		if err := <-done; err != nil {
