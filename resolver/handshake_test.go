@@ -80,7 +80,7 @@ func subscribed(t *testing.T, address string, by credentials.TransportCredential
 }
 
 func TestInAStormOfReconnectionsOverTLSWhoWaitsToBeGreetedDoesNotDialAgain(t *testing.T) {
-	const n = 200
+	const n = 10 // few enough that the handshakes cost little CPU; the server supplies the delay
 	control, caller := identified(t)
 	address := porttest.Free(t)
 	s, stop := subscribed(t, address, control)
