@@ -27,21 +27,24 @@ func (f *fleet) startRelay(name, address string, args ...string) *process {
 func (f *fleet) tellsAges(began, killed time.Time) {
 	f.t.Helper()
 	ops := regexp.MustCompile(`ops (http://[0-9.:]+)/`).FindStringSubmatch(f.gw.waitFor("gateway is up"))[1]
-	least := time.Since(killed).Seconds()
-	text, err := fetch(ops + "/metrics")
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	// The reported age lags by the time that messages take to arrive, so wait for it. An age that
+	// a relay's heartbeats reset would never reach three seconds.
+	least := max(time.Since(killed).Seconds(), 3)
 	for _, what := range []string{"table", "views"} {
+		metric := regexp.MustCompile(`(?m)^fairlead_gateway_` + what + `_age_seconds (.*)$`)
 		var age float64
-		if m := regexp.MustCompile(`(?m)^fairlead_gateway_` + what + `_age_seconds (.*)$`).FindStringSubmatch(text); m != nil {
-			age, _ = strconv.ParseFloat(m[1], 64)
-		}
-		if age < least || age > time.Since(began).Seconds() {
-			f.t.Errorf("the gateway's %s are said to be %v s old, and control is away for %v s", what, age, least)
+		eventually(f.t, "the age of the "+what+" covers the outage", func() bool {
+			text, _ := fetch(ops + "/metrics")
+			if m := metric.FindStringSubmatch(text); m != nil {
+				age, _ = strconv.ParseFloat(m[1], 64)
+			}
+			return age >= least
+		})
+		if age > time.Since(began).Seconds() {
+			f.t.Errorf("the age of the %s is %v s, longer than the test has run", what, age)
 		}
 	}
-	text, err = fetch(ops + "/readyz")
+	text, err := fetch(ops + "/readyz")
 	if err != nil || !strings.Contains(text, "routes of gateway gw: ok, though no control is heard: the route table was confirmed ") {
 		f.t.Errorf("%v: it says %q", err, text)
 	}
