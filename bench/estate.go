@@ -29,13 +29,13 @@ type estateRow struct {
 func estateRows() []estateRow {
 	atMost := func(most float64) func(float64) bool { return func(v float64) bool { return v <= most } }
 	return []estateRow{
-		{"outcomes into ticks, million rows a second", "./internal/evidence", "^BenchmarkOutcomes$", "rows/s", "1s", 1e-6, "%.2f", "≥ 1.2", func(v float64) bool { return v >= leastRows }},
-		{"allocations for each batch of 20 rows", "./internal/evidence", "^BenchmarkOutcomes$", "allocs/op", "1s", 1, "%.0f", "0", atMost(0)},
-		{"a pass in which one in a hundred changed", "./internal/evaluate", "^BenchmarkPassOneInAHundred$", "ns/op", "50x", 1e-6, "%.1f ms", "≤ 10 ms", atMost(mostChanged)},
-		{"a pass in which everything changed", "./internal/evaluate", "^BenchmarkPassEverything$", "ns/op", "10x", 1e-6, "%.0f ms", "≤ 250 ms", atMost(mostAll)},
-		{"one failure to its view", "./internal/evaluate", "^BenchmarkOneFails$", "ns/op", "100x", 1e-6, "%.2f ms", "≤ 5 ms", atMost(mostFailure)},
-		{"rebuild from ten minutes of segments", "./internal/evaluate", "^BenchmarkRebuild$", "ns/op", "1x", 1e-9, "%.1f s", "≤ 10 s", atMost(mostRebuild)},
-		{"memory of the evaluator for each instance", "./internal/evaluate", "^BenchmarkMemory$", "B/instance", "1x", 1, "%.0f B", "≤ 1 KiB", atMost(mostMemory)},
+		{"outcomes into ticks, million rows a second", "./internal/discovery/evidence", "^BenchmarkOutcomes$", "rows/s", "1s", 1e-6, "%.2f", "≥ 1.2", func(v float64) bool { return v >= leastRows }},
+		{"allocations for each batch of 20 rows", "./internal/discovery/evidence", "^BenchmarkOutcomes$", "allocs/op", "1s", 1, "%.0f", "0", atMost(0)},
+		{"a pass in which one in a hundred changed", "./internal/discovery/evaluate", "^BenchmarkPassOneInAHundred$", "ns/op", "50x", 1e-6, "%.1f ms", "≤ 10 ms", atMost(mostChanged)},
+		{"a pass in which everything changed", "./internal/discovery/evaluate", "^BenchmarkPassEverything$", "ns/op", "10x", 1e-6, "%.0f ms", "≤ 250 ms", atMost(mostAll)},
+		{"one failure to its view", "./internal/discovery/evaluate", "^BenchmarkOneFails$", "ns/op", "100x", 1e-6, "%.2f ms", "≤ 5 ms", atMost(mostFailure)},
+		{"rebuild from ten minutes of segments", "./internal/discovery/evaluate", "^BenchmarkRebuild$", "ns/op", "1x", 1e-9, "%.1f s", "≤ 10 s", atMost(mostRebuild)},
+		{"memory of the evaluator for each instance", "./internal/discovery/evaluate", "^BenchmarkMemory$", "B/instance", "1x", 1, "%.0f B", "≤ 1 KiB", atMost(mostMemory)},
 	}
 }
 

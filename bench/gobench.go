@@ -63,7 +63,7 @@ func endingIn(found map[string][]float64, suffix string) ([]float64, error) {
 }
 
 func benchReconcile(ctx context.Context, b *bench) (*section, error) {
-	found, err := b.goBench(ctx, "./internal/control", "Pass$", "ns/op", "10x")
+	found, err := b.goBench(ctx, "./internal/deploy/controller", "Pass$", "ns/op", "10x")
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func benchReconcile(ctx context.Context, b *bench) (*section, error) {
 }
 
 func benchCommits(ctx context.Context, b *bench) (*section, error) {
-	found, err := b.goBench(ctx, "./internal/store/sqlite", "^BenchmarkCommits", "commits/s", "1s")
+	found, err := b.goBench(ctx, "./internal/platform/store/sqlite", "^BenchmarkCommits", "commits/s", "1s")
 	if err != nil {
 		return nil, err
 	}

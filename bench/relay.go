@@ -15,7 +15,7 @@ func benchRelay(ctx context.Context, b *bench) (*section, error) {
 		{"memory of a subscriber of ten services, beside the transport's", "B/subscriber", mostAtRelay},
 		{"the transport's own, client's end included", "B/transport", 0},
 	} {
-		found, err := b.goBench(ctx, "./internal/relay", "^BenchmarkMemory$", row.unit, "1x")
+		found, err := b.goBench(ctx, "./internal/dataplane/relay", "^BenchmarkMemory$", row.unit, "1x")
 		if err != nil {
 			return nil, err
 		}

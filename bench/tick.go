@@ -26,7 +26,7 @@ func benchTick(ctx context.Context, b *bench) (*section, error) {
 	for range min(b.runs, 3) {
 		for _, size := range []int{6000, 60_000} {
 			benchmark := fmt.Sprintf("BenchmarkDiscoveryTick/instances=%d", size)
-			found, err := once.goBench(ctx, "./internal/control", benchmark+"$", "cpu-ms/tick", "120x")
+			found, err := once.goBench(ctx, "./internal/deploy/controller", benchmark+"$", "cpu-ms/tick", "120x")
 			if err != nil {
 				return nil, err
 			}

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // TestNothingThatACallerMayPickIsStoppedByADeployARestartAFewerOrACollection: a

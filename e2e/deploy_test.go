@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func TestTheSixStepsAreShownThenTheURLAndACurlLineThatWorksEverywhere(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func TestAGatewayThatJoinsWhileTheRoutesAreWaitedForIsWaitedForToo(t *testing.T) {

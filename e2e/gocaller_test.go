@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // goCaller is a program with the README's ten lines, outside our hosts.

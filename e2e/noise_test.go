@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // warnings are the lines of a process that a person should act on.

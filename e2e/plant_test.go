@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/historytest"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // member is a role of a plant, which can be killed, stopped and started again.

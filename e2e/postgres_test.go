@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // plane is one of two controls, in a data folder of its own.

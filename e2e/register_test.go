@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func TestAnInstanceThatNothingWatchesIsRegisteredAfterItsAddressAnsweredAndLeavesWithItsCommand(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // startRelay runs a relay of the fleet's.

@@ -22,9 +22,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/historytest"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/shelter"
+	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
 )
 
 // Built once by TestMain.
@@ -41,7 +41,7 @@ var (
 const hangTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
-	shelter.Tests()
+	reaper.Tests()
 	dir, err := os.MkdirTemp("", "fairlead-e2e")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/outlier"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 )
 
 // Ejection says when a caller sets an endpoint aside by what it saw itself,

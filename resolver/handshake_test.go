@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/fairlead-platform/fairlead/internal/grpctest"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -59,9 +59,9 @@ func (b busy) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error
 }
 
 // subscribed serves views at an address until stop.
-func subscribed(t *testing.T, address string, by credentials.TransportCredentials) (s *views.Server, stop func()) {
+func subscribed(t *testing.T, address string, by credentials.TransportCredentials) (s *viewstream.Server, stop func()) {
 	t.Helper()
-	s = views.New(views.Config{Unlimited: true, Peer: func(context.Context) (role, name string, err error) { return "caller", "x", nil }})
+	s = viewstream.New(viewstream.Config{Unlimited: true, Peer: func(context.Context) (role, name string, err error) { return "caller", "x", nil }})
 	s.Begin(leader)
 	l, err := net.Listen("tcp", address)
 	if err != nil {

@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/grpctest"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/service"
-	"github.com/fairlead-platform/fairlead/internal/surface/stream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -40,7 +40,7 @@ func table(e view.Epoch, counter uint64, revisions ...string) *view.Table {
 
 // control is a stream's server on loopback; its address outlives it.
 type control struct {
-	*stream.Server
+	*routestream.Server
 	address string
 	hellos  atomic.Int32
 	last    atomic.Value // the last service.GatewayState that asked to be admitted
@@ -58,7 +58,7 @@ func serve(t *testing.T, address string, admit func(service.GatewayState) (view.
 		t.Fatal(err)
 	}
 	c := &control{address: l.Addr().String()}
-	c.Server = stream.New(stream.Config{
+	c.Server = routestream.New(routestream.Config{
 		Admit: func(_ context.Context, g service.GatewayState) (view.Epoch, error) {
 			c.last.Store(g)
 			c.hellos.Add(1)

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // identify finds how the plane is dialled, and by which name. The folder is nil

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/outlier"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 )
 
 // node is what a caller knows of one instance by itself. It is kept from table

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // Resolver picks instances of services by the views that it holds, whatever

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	doorway "github.com/fairlead-platform/fairlead/internal/admission"
+	doorway "github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 )
 
 // returning is one subscriber on its way back, in virtual time.

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/outage"
+	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -100,7 +100,7 @@ type Views struct {
 	failed    map[string]bool // :: relay → it could not be subscribed at since one could
 	heard     time.Time       // a control, by itself or by a relay's word
 	missing   []string        // features that the plane relies on and this program lacks
-	away      outage.Outage
+	away      logthrottle.Outage
 	lost      *lost         // the last stream that was welcomed has ended; nil: it has not
 	shed      time.Duration // that the plane told last
 	changed   chan struct{}

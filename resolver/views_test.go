@@ -16,16 +16,16 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/grpctest"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // plane is a control that publishes views on loopback; its address outlives it.
 type plane struct {
-	*views.Server
+	*viewstream.Server
 	address string
 	stop    func()
 }
@@ -40,7 +40,7 @@ func publishing(t *testing.T, address string, e view.Epoch) *plane {
 		t.Fatal(err)
 	}
 	p := &plane{address: l.Addr().String()}
-	p.Server = views.New(views.Config{Peer: func(ctx context.Context) (string, string, error) {
+	p.Server = viewstream.New(viewstream.Config{Peer: func(ctx context.Context) (string, string, error) {
 		name, err := nameOf(ctx)
 		return "gateway", name, err
 	}})

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/fairlead-platform/fairlead/internal/budget"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -25,7 +25,7 @@ var epoch = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Non
 // trouble at once, or with what came shortly before, and the rest each second, or
 // less often under saturation.
 type publisher struct {
-	s     *views.Server
+	s     *viewstream.Server
 	began time.Time
 
 	urgent chan struct{} // holds one: something is in trouble
@@ -34,12 +34,12 @@ type publisher struct {
 	publishing sync.Mutex
 	counter    uint64
 	published  map[string]*view.Service
-	rest       budget.Rest
+	rest       slo.Rest
 
 	mu      sync.Mutex
 	target  map[string]*view.Service
 	touched map[string]bool
-	pace    budget.Pace
+	pace    slo.Pace
 	longest time.Duration // window so far
 	changes int
 }
@@ -48,7 +48,7 @@ type publisher struct {
 const gather = 50 * time.Millisecond
 
 func serveOurs(l net.Listener, z size) side {
-	s := views.New(views.Config{Unlimited: true, Peer: func(ctx context.Context) (string, string, error) {
+	s := viewstream.New(viewstream.Config{Unlimited: true, Peer: func(ctx context.Context) (string, string, error) {
 		md, _ := metadata.FromIncomingContext(ctx)
 		if names := md.Get("name"); len(names) == 1 {
 			return "service", names[0], nil
@@ -219,15 +219,15 @@ func (p *publisher) current(name string) bool {
 	return t.GetSubscribers() == 0 || len(t.GetVersions()) == 1 && t.GetVersions()[0].GetCounter() == r.Published.Counter && t.GetVersions()[0].GetSubscribers() == t.GetSubscribers()
 }
 
-func (p *publisher) acknowledged(k budget.Kind) int64 {
+func (p *publisher) acknowledged(k slo.Kind) int64 {
 	r, _ := p.s.Propagation(service(0))
 	return int64(r.Latency[k].Count())
 }
 
 func (p *publisher) fail(z size) (p99, p999 time.Duration) {
-	before, began := p.acknowledged(budget.Withdrawal), time.Now()
+	before, began := p.acknowledged(slo.Withdrawal), time.Now()
 	p.turn(service(0), z.endpoints/2)
-	return quantiles(int64(z.subscribers), began, func() int64 { return p.acknowledged(budget.Withdrawal) - before })
+	return quantiles(int64(z.subscribers), began, func() int64 { return p.acknowledged(slo.Withdrawal) - before })
 }
 
 func (p *publisher) recover(z size) {
@@ -287,10 +287,10 @@ type sum struct{ due, in int64 }
 // have acknowledged, and those of them in time.
 func (p *publisher) sums() (out [3]sum) {
 	for _, r := range p.s.Propagations() {
-		for i, promise := range budget.Promises() {
+		for i, promise := range slo.Promises() {
 			h := r.Latency[promise.Kind]
 			out[i].due += int64(h.Count())
-			for k, b := range budget.Bounds {
+			for k, b := range slo.Bounds {
 				if b <= promise.Within {
 					out[i].in += int64(h.Counts[k])
 				}

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // AgentSocket is the agent's socket within the data folder.
@@ -49,14 +49,14 @@ func (cmd *agentCmd) workloads() (map[uint32]string, error) {
 		if err != nil {
 			u, uerr := user.Lookup(who)
 			if uerr != nil {
-				return nil, fault.New(fault.Invalid, "name a user of this machine, or its number: --workload "+name+"=1000", "workload %s: there is no user %q here", name, who)
+				return nil, errcode.New(errcode.Invalid, "name a user of this machine, or its number: --workload "+name+"=1000", "workload %s: there is no user %q here", name, who)
 			}
 			if id, err = strconv.ParseUint(u.Uid, 10, 32); err != nil {
-				return nil, fault.New(fault.Invalid, "", "workload %s: user %q has no number: %w", name, who, err)
+				return nil, errcode.New(errcode.Invalid, "", "workload %s: user %q has no number: %w", name, who, err)
 			}
 		}
 		if other, taken := out[uint32(id)]; taken {
-			return nil, fault.New(fault.Invalid, "give each workload a user of its own", "workloads %s and %s are both of user %s", other, name, who)
+			return nil, errcode.New(errcode.Invalid, "give each workload a user of its own", "workloads %s and %s are both of user %s", other, name, who)
 		}
 		out[uint32(id)] = name
 	}

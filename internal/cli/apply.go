@@ -10,7 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // documentFlag names the file that documents are read from.
@@ -51,14 +51,14 @@ func (f documentFlag) text(c *call) (text []byte, folder string, err error) {
 	if f.File != "-" {
 		file, err := os.Open(f.File)
 		if err != nil {
-			return nil, "", fault.New(fault.Invalid, "", "cannot read documents: %w", err)
+			return nil, "", errcode.New(errcode.Invalid, "", "cannot read documents: %w", err)
 		}
 		defer file.Close()
 		in, folder = file, filepath.Dir(f.File)
 	}
 	text, err = io.ReadAll(io.LimitReader(in, maxDocuments+1))
 	if err == nil && len(text) > maxDocuments {
-		err = fault.New(fault.Invalid, "", "cannot read documents: there are more than %d bytes", maxDocuments)
+		err = errcode.New(errcode.Invalid, "", "cannot read documents: there are more than %d bytes", maxDocuments)
 	}
 	return text, folder, err
 }

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // artifact is a local file that a command names, hashed.
@@ -74,13 +74,13 @@ func runnable(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return fault.New(fault.Invalid, "a command with a slash is a file on this machine; without one it is looked up in the PATH of the hosts", "there is no file %s", path)
+		return errcode.New(errcode.Invalid, "a command with a slash is a file on this machine; without one it is looked up in the PATH of the hosts", "there is no file %s", path)
 	case err != nil:
-		return fault.New(fault.Invalid, "", "cannot read %s: %w", path, err)
+		return errcode.New(errcode.Invalid, "", "cannot read %s: %w", path, err)
 	case !info.Mode().IsRegular():
-		return fault.New(fault.Invalid, "give the program itself", "%s is not a file", path)
+		return errcode.New(errcode.Invalid, "give the program itself", "%s is not a file", path)
 	case info.Mode().Perm()&0o111 == 0:
-		return fault.New(fault.Invalid, "run chmod +x "+path, "%s is not executable", path)
+		return errcode.New(errcode.Invalid, "run chmod +x "+path, "%s is not executable", path)
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func runnable(path string) error {
 func (a *artifact) read(take func([]byte) error) (fileState, error) {
 	f, err := os.Open(a.path)
 	if err != nil {
-		return fileState{}, fault.New(fault.Invalid, "", "cannot read %s: %w", a.path, err)
+		return fileState{}, errcode.New(errcode.Invalid, "", "cannot read %s: %w", a.path, err)
 	}
 	defer f.Close()
 	before, err := stateOf(f)
@@ -137,7 +137,7 @@ func (a *artifact) unchanged(f *os.File, before fileState) error {
 }
 
 func (a *artifact) changed() error {
-	return fault.New(fault.Invalid, "deploy again when it is whole", "%s changed while it was read: nothing was deployed", a.path)
+	return errcode.New(errcode.Invalid, "deploy again when it is whole", "%s changed while it was read: nothing was deployed", a.path)
 }
 
 // upload stores the file unless the API has it. The API holds the bytes

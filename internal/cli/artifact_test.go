@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestAFileThatChangesWhileItIsCopiedIsRefused(t *testing.T) {
@@ -43,7 +43,7 @@ func TestAFileThatChangesWhileItIsCopiedIsRefused(t *testing.T) {
 			first = false
 			return change(path)
 		})
-		if !errors.Is(err, fault.Invalid) || !strings.Contains(err.Error(), "changed while it was read: nothing was deployed") {
+		if !errors.Is(err, errcode.Invalid) || !strings.Contains(err.Error(), "changed while it was read: nothing was deployed") {
 			t.Errorf("%s: %v", name, err)
 		}
 		if a.path = filepath.Join(t.TempDir(), "still"); os.WriteFile(a.path, []byte("#!/bin/sh\n"), 0o755) != nil {

@@ -18,8 +18,8 @@ import (
 	"github.com/alecthomas/kong"
 	"golang.org/x/term"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Exit codes.
@@ -177,7 +177,7 @@ func say(env Env, err error) int {
 		return exit.code
 	}
 	fmt.Fprintln(env.Stderr, "fairlead: "+plain(err.Error()))
-	hint := fault.HintOf(err)
+	hint := errcode.HintOf(err)
 	var input *service.InputError
 	if errors.As(err, &input) {
 		hint = input.Hint
@@ -196,8 +196,8 @@ func exitCode(err error) int {
 	if unreachable(err) {
 		return ExitUnreachable
 	}
-	switch fault.CodeOf(err) {
-	case fault.Invalid, fault.NotFound, fault.Conflict, fault.Exists, fault.Forbidden, fault.Unauthenticated:
+	switch errcode.CodeOf(err) {
+	case errcode.Invalid, errcode.NotFound, errcode.Conflict, errcode.Exists, errcode.Forbidden, errcode.Unauthenticated:
 		return ExitRefused
 	}
 	return ExitFailed

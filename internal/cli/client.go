@@ -14,8 +14,8 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 const (
@@ -59,7 +59,7 @@ func (c *call) dial() (*client, error) {
 	if tlsErr == nil {
 		return remote, nil
 	}
-	return nil, &unreachableError{fault.New(fault.Unavailable,
+	return nil, &unreachableError{errcode.New(errcode.Unavailable,
 		"start one with `fairlead up`; or name the data folder of the one that runs by --data or FAIRLEAD_DATA",
 		"no control answers: %w; nor does %s: %w", err, DefaultAPI, tlsErr)}
 }
@@ -169,7 +169,7 @@ func unreachable(err error) bool {
 // away says whether who follows something had better ask again: there is no
 // API, or it is on its way out or not yet in.
 func away(err error) bool {
-	return unreachable(err) || errors.Is(remote(err), fault.Unavailable)
+	return unreachable(err) || errors.Is(remote(err), errcode.Unavailable)
 }
 
 // remote gives what the API said its code and hint.
@@ -177,5 +177,5 @@ func remote(err error) error {
 	if err == nil || unreachable(err) {
 		return err
 	}
-	return fault.FromConnect(err)
+	return errcode.FromConnect(err)
 }

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type deployCmd struct {
@@ -92,10 +92,10 @@ func (cmd *deployCmd) check(c *call) error {
 		return err
 	}
 	if len(cmd.Command) > 0 && !c.dashed() {
-		return fault.New(fault.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, shellWords(cmd.Command)), "the command must stand after --")
+		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, shellWords(cmd.Command)), "the command must stand after --")
 	}
 	if cmd.Instances != nil && *cmd.Instances < 1 {
-		return fault.New(fault.Invalid, "give 1 or more", "%d instances cannot be deployed", *cmd.Instances)
+		return errcode.New(errcode.Invalid, "give 1 or more", "%d instances cannot be deployed", *cmd.Instances)
 	}
 	if cmd.Dir != nil && *cmd.Dir != "" && !filepath.IsAbs(*cmd.Dir) {
 		// A relative folder is meant here, so here it must be.
@@ -104,7 +104,7 @@ func (cmd *deployCmd) check(c *call) error {
 			return fmt.Errorf("cannot find folder %s: %w", *cmd.Dir, err)
 		}
 		if info, err := os.Stat(abs); err != nil || !info.IsDir() {
-			return fault.New(fault.Invalid, "give the absolute path that the folder has on the hosts", "there is no folder %s here", *cmd.Dir)
+			return errcode.New(errcode.Invalid, "give the absolute path that the folder has on the hosts", "there is no folder %s here", *cmd.Dir)
 		}
 		*cmd.Dir = abs
 	}
@@ -114,7 +114,7 @@ func (cmd *deployCmd) check(c *call) error {
 // standing returns the settings that a deploy starts from, or nil for a new service.
 func (c *call) standing(cl *client, name string) (*fairleadv1.Service, error) {
 	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
-	if err = remote(err); errors.Is(err, fault.NotFound) {
+	if err = remote(err); errors.Is(err, errcode.NotFound) {
 		return nil, nil
 	}
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // document is a service as a file says it: in the words of Knative's and Cloud
@@ -107,13 +107,13 @@ func documents(text []byte) ([]document, error) {
 			return nil, fmt.Errorf("document %d: %w", i+1, err)
 		}
 		if names[d.Metadata.Name] {
-			return nil, fault.New(fault.Invalid, "say each service once", "document %d: service %s is described twice", i+1, d.Metadata.Name)
+			return nil, errcode.New(errcode.Invalid, "say each service once", "document %d: service %s is described twice", i+1, d.Metadata.Name)
 		}
 		names[d.Metadata.Name] = true
 		out = append(out, d)
 	}
 	if len(out) == 0 {
-		return nil, fault.New(fault.Invalid, "", "there is no document to read")
+		return nil, errcode.New(errcode.Invalid, "", "there is no document to read")
 	}
 	return out, nil
 }
@@ -136,17 +136,17 @@ func parts(text []byte) [][]byte {
 func oneDocument(text []byte) (d document, empty bool, err error) {
 	raw, err := yaml.YAMLToJSONStrict(text)
 	if err != nil {
-		return d, false, fault.New(fault.Invalid, "", "it is not YAML that can be read: %w", err)
+		return d, false, errcode.New(errcode.Invalid, "", "it is not YAML that can be read: %w", err)
 	}
 	if bytes.Equal(bytes.TrimSpace(raw), []byte("null")) {
 		return d, true, nil
 	}
 	var tree any
 	if err := json.Unmarshal(raw, &tree); err != nil {
-		return d, false, fault.New(fault.Invalid, "", "it is not YAML that can be read: %w", err)
+		return d, false, errcode.New(errcode.Invalid, "", "it is not YAML that can be read: %w", err)
 	}
 	if bad := unknownFields("", tree, reflect.TypeFor[document]()); len(bad) > 0 {
-		return d, false, fault.New(fault.Invalid, "docs/reference/service-document.md lists the fields that there are; remove what is not meant for Fairlead", "unknown field %s", strings.Join(bad, ", "))
+		return d, false, errcode.New(errcode.Invalid, "docs/reference/service-document.md lists the fields that there are; remove what is not meant for Fairlead", "unknown field %s", strings.Join(bad, ", "))
 	}
 	if err := json.Unmarshal(raw, &d); err != nil {
 		return d, false, mistyped(err)
@@ -165,9 +165,9 @@ func mistyped(err error) error {
 		if wrong.Field == "" {
 			what = "a document"
 		}
-		return fault.New(fault.Invalid, hint, "%s takes the form of a %s, not of: %s", what, kindOf(wrong.Type), wrong.Value)
+		return errcode.New(errcode.Invalid, hint, "%s takes the form of a %s, not of: %s", what, kindOf(wrong.Type), wrong.Value)
 	}
-	return fault.New(fault.Invalid, "", "%w", err)
+	return errcode.New(errcode.Invalid, "", "%w", err)
 }
 
 func kindOf(t reflect.Type) string {
@@ -224,19 +224,19 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 func (d document) check() error {
 	versions := apiVersions()
 	if d.APIVersion != versions[0] && d.APIVersion != versions[1] {
-		return fault.New(fault.Invalid, "say apiVersion: "+versions[0], "apiVersion %q is not known", d.APIVersion)
+		return errcode.New(errcode.Invalid, "say apiVersion: "+versions[0], "apiVersion %q is not known", d.APIVersion)
 	}
 	if d.Kind != "Service" {
-		return fault.New(fault.Invalid, "say kind: Service", "kind %q is not known", d.Kind)
+		return errcode.New(errcode.Invalid, "say kind: Service", "kind %q is not known", d.Kind)
 	}
 	if err := service.CheckServiceName(d.Metadata.Name); err != nil {
 		return err
 	}
 	if n := len(d.Spec.Template.Spec.Containers); n != 1 {
-		return fault.New(fault.Invalid, "describe one program in spec.template.spec.containers", "service %s has %d containers, and takes one", d.Metadata.Name, n)
+		return errcode.New(errcode.Invalid, "describe one program in spec.template.spec.containers", "service %s has %d containers, and takes one", d.Metadata.Name, n)
 	}
 	if d.Fairlead.Instances < 0 {
-		return fault.New(fault.Invalid, "leave it out to keep the number", "%d instances cannot be run", d.Fairlead.Instances)
+		return errcode.New(errcode.Invalid, "leave it out to keep the number", "%d instances cannot be run", d.Fairlead.Instances)
 	}
 	return d.checkTraffic()
 }
@@ -244,7 +244,7 @@ func (d document) check() error {
 func (d document) checkTraffic() error {
 	for _, t := range d.Spec.Traffic {
 		if t.LatestRevision == (t.RevisionName != "") {
-			return fault.New(fault.Invalid, "", "each entry of spec.traffic takes either latestRevision: true or a revisionName")
+			return errcode.New(errcode.Invalid, "", "each entry of spec.traffic takes either latestRevision: true or a revisionName")
 		}
 	}
 	return nil

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func sorted[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
@@ -56,7 +56,7 @@ func (d described) template() (service.Template, error) {
 	}
 	for _, e := range c.Env {
 		if _, twice := t.Env[e.Name]; twice {
-			return t, fault.New(fault.Invalid, "", "environment variable %s of service %s is given twice", e.Name, d.Metadata.Name)
+			return t, errcode.New(errcode.Invalid, "", "environment variable %s of service %s is given twice", e.Name, d.Metadata.Name)
 		}
 		if t.Env == nil {
 			t.Env = map[string]string{} // :: name → value

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type drillCmd struct {
@@ -48,7 +48,7 @@ func (cmd *drillControlPlaneCmd) Run(c *call) error {
 		c.tellDoubts(ready.Msg)
 	}
 	if !cmd.Yes && !c.confirmed() {
-		return fault.New(fault.Invalid, "answer yes, or give --yes", "the drill was not begun")
+		return errcode.New(errcode.Invalid, "answer yes, or give --yes", "the drill was not begun")
 	}
 	if _, err := cl.StartDrill(c.ctx, connect.NewRequest(&fairleadv1.StartDrillRequest{Length: durationpb.New(cmd.For)})); err != nil {
 		return remote(err)

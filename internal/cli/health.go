@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 var healthReasons = map[service.HealthReason]string{

@@ -15,9 +15,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 type identityCmd struct {
@@ -46,7 +46,7 @@ func (cmd *identityCallerCmd) Run(c *call) error {
 		return err
 	}
 	if there && !cmd.Force {
-		return fault.New(fault.Exists, "name another folder, or replace it by --force: whoever uses it goes on by the new one", "%s holds an identity already", dir)
+		return errcode.New(errcode.Exists, "name another folder, or replace it by --force: whoever uses it goes on by the new one", "%s holds an identity already", dir)
 	}
 	key, err := credential.NewKey()
 	if err != nil {
@@ -85,7 +85,7 @@ type identityShowCmd struct {
 func (cmd *identityShowCmd) Run(c *call) error {
 	f, err := credential.Open(cmd.Dir)
 	if err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	revoked, said := c.isRevoked(f)
 	return c.tell(f, cmd.Dir, revoked, said)
@@ -110,7 +110,7 @@ func (c *call) isRevoked(f *credential.Folder) (revoked *bool, said string) {
 		transport.CloseIdleConnections()
 		err = remote(err)
 		switch is := err != nil && strings.Contains(err.Error(), identity.ErrRefused.Error()); {
-		case is, err == nil, errors.Is(err, fault.Forbidden):
+		case is, err == nil, errors.Is(err, errcode.Forbidden):
 			return &is, address
 		}
 	}
@@ -129,7 +129,7 @@ func (c *call) planeAddresses() ([]string, error) {
 func (c *call) tellIdentity(dir string) error {
 	f, err := credential.Open(dir)
 	if err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	no := false // control has just signed it
 	return c.tell(f, dir, &no, "")
@@ -176,10 +176,10 @@ type identityRenewCmd struct {
 func (cmd *identityRenewCmd) Run(c *call) error {
 	f, err := credential.Open(cmd.Dir)
 	if err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if f.Managed() {
-		return fault.New(fault.Invalid, "", "the host that wrote %s renews it", cmd.Dir)
+		return errcode.New(errcode.Invalid, "", "the host that wrote %s renews it", cmd.Dir)
 	}
 	if cmd.IfDue && time.Now().Before(f.RenewAt()) {
 		revoked, said := c.isRevoked(f)
@@ -205,7 +205,7 @@ func (c *call) dialBy(folder string) (*client, error) {
 	}
 	f, err := credential.Open(folder)
 	if err != nil {
-		return nil, fault.Wrap(fault.Invalid, "", err)
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
 	address, err := c.tlsAddress()
 	if err != nil {
@@ -221,7 +221,7 @@ func (c *call) dialBy(folder string) (*client, error) {
 func (c *call) tlsAddress() (string, error) {
 	api := orDefault(c.opts.API, DefaultAPI)
 	if path, ok := socketPath(api); ok {
-		return "", fault.New(fault.Invalid, "name control by --api HOST:PORT", "an identity is shown by TLS, and not at the socket %s", path)
+		return "", errcode.New(errcode.Invalid, "name control by --api HOST:PORT", "an identity is shown by TLS, and not at the socket %s", path)
 	}
 	return api, nil
 }

@@ -5,23 +5,23 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/registry"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Admits refuses what the script has deployed.
-func (p *plane) Admits(r discovery.Registration) error {
+func (p *plane) Admits(r engine.Registration) error {
 	var d service.Desired
 	if err := p.read(service.KindDesired, r.Service, &d); err != nil || d.Service == "" {
 		return err
 	}
-	return fault.New(fault.Invalid, "what a source watches is not registered by hand", "service %s is deployed here: source host is the authority on it", r.Service)
+	return errcode.New(errcode.Invalid, "what a source watches is not registered by hand", "service %s is deployed here: source host is the authority on it", r.Service)
 }
 
 // Register enters the row, as the leader does.
-func (p *plane) Register(_ context.Context, r discovery.Registration) (string, error) {
+func (p *plane) Register(_ context.Context, r engine.Registration) (string, error) {
 	id := "lease-of-" + r.Service
 	return id, p.put(service.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, By: r.By, Address: r.Address})
 }

@@ -9,7 +9,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type policyCmd struct {
@@ -74,13 +74,13 @@ func (c *call) readFile(file, what, hint string, m proto.Message) error {
 	}
 	raw, err := yaml.YAMLToJSONStrict(text)
 	if err != nil {
-		return fault.New(fault.Invalid, hint, "it is not YAML that can be read: %w", err)
+		return errcode.New(errcode.Invalid, hint, "it is not YAML that can be read: %w", err)
 	}
 	if !bytes.HasPrefix(raw, []byte("{")) {
-		return fault.New(fault.Invalid, hint, "it is no %s, which is fields with values: it is empty, a list or a single word", what)
+		return errcode.New(errcode.Invalid, hint, "it is no %s, which is fields with values: it is empty, a list or a single word", what)
 	}
 	if err := protojson.Unmarshal(raw, m); err != nil {
-		return fault.New(fault.Invalid, hint, "it is no %s: %w", what, err)
+		return errcode.New(errcode.Invalid, hint, "it is no %s: %w", what, err)
 	}
 	return nil
 }

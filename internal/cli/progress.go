@@ -11,8 +11,8 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type waitFlags struct {
@@ -102,7 +102,7 @@ func stillGoing(f following, at string) error {
 	if f.verb != "abort" && f.verb != "delete" {
 		hint += fmt.Sprintf("; end it by `fairlead abort %s`", f.service)
 	}
-	return fault.New(fault.Timeout, hint+"; --wait says how long to wait",
+	return errcode.New(errcode.Timeout, hint+"; --wait says how long to wait",
 		"still in progress after %s%s: the %s of %s goes on without this command", shortDuration(f.wait.Wait), at, f.verb, f.service)
 }
 

@@ -14,7 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type registerCmd struct {
@@ -75,7 +75,7 @@ func (cmd *registerCmd) show(m *fairleadv1.RegisterResponse) (hide func() error,
 	}
 	ln, err := net.Listen("tcp", cmd.Address)
 	if err != nil {
-		return nil, fault.New(fault.Invalid, "the instance listens there already? Then name the folder that it serves by --webroot", "cannot show the challenge at %s: %w", cmd.Address, err)
+		return nil, errcode.New(errcode.Invalid, "the instance listens there already? Then name the folder that it serves by --webroot", "cannot show the challenge at %s: %w", cmd.Address, err)
 	}
 	srv := &http.Server{ReadHeaderTimeout: leaveWait, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != m.GetPath() {

@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Roles runs what is a long-running part and no client of the API. Each call
@@ -173,7 +173,7 @@ type storeFlag struct {
 // started gives the error of a role its exit code: what it needs and cannot
 // reach is told like an API that cannot be reached.
 func started(err error) error {
-	if fault.CodeOf(err) == fault.Unavailable {
+	if errcode.CodeOf(err) == errcode.Unavailable {
 		return &unreachableError{err}
 	}
 	return err

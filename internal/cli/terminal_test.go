@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
 // onTerminal is what a command line that is done writes to a terminal.
@@ -81,7 +81,7 @@ func TestADrillIsNotBegunAtATerminalWhereNobodySaysYes(t *testing.T) {
 
 // drillsAtHand may begin, and remember that they did.
 type drillsAtHand struct {
-	httpapi.Drills
+	api.Drills
 	begun bool
 }
 

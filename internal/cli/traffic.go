@@ -7,7 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type trafficCmd struct {
@@ -32,7 +32,7 @@ func (cmd *trafficCmd) Run(c *call) error {
 			tag, ok = removed, true
 		}
 		if !ok || tag == "" {
-			return fault.New(fault.Invalid, "say TAG=REVISION, or TAG- to remove it", "--tag %q names no tag and revision", t)
+			return errcode.New(errcode.Invalid, "say TAG=REVISION, or TAG- to remove it", "--tag %q names no tag and revision", t)
 		}
 		req.Tags[tag] = revision
 	}
@@ -53,7 +53,7 @@ func shareOf(s string) (*fairleadv1.TrafficTarget, error) {
 	revision, percent, ok := strings.Cut(s, "=")
 	n, err := strconv.Atoi(strings.TrimSuffix(percent, "%"))
 	if !ok || revision == "" || err != nil {
-		return nil, fault.New(fault.Invalid, "say REVISION=PERCENT, e.g. LATEST=100", "%q is not a share of the traffic", s)
+		return nil, errcode.New(errcode.Invalid, "say REVISION=PERCENT, e.g. LATEST=100", "%q is not a share of the traffic", s)
 	}
 	return &fairleadv1.TrafficTarget{Revision: revision, Percent: int32(min(max(n, -1), 101))}, nil
 }

@@ -23,20 +23,20 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/discovery"
-	"github.com/fairlead-platform/fairlead/internal/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/evaluate"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/registry"
-	"github.com/fairlead-platform/fairlead/internal/saga"
-	"github.com/fairlead-platform/fairlead/internal/service"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/store/memory"
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
-	surface "github.com/fairlead-platform/fairlead/internal/surface/views"
+	surface "github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -127,7 +127,7 @@ type plane struct {
 	bucket    *dir.Bucket
 	authority *identity.Authority
 	views     *surface.Server
-	api       *httpapi.API
+	api       *api.API
 	server    *http.Server
 	served    chan error
 
@@ -136,8 +136,8 @@ type plane struct {
 	lines       []service.LogLine
 	lag         time.Duration
 	lost        int // seconds of a trial's evidence
-	differences []discovery.Difference
-	guards      []discovery.GuardState
+	differences []engine.Difference
+	guards      []engine.GuardState
 	written     chan struct{} // closed by the next line
 	deposed     chan struct{} // one for each reader of lines that is to be turned away
 	emitted     chan struct{} // one for each line that a reader was sent
@@ -161,7 +161,7 @@ func newPlane(work string) (*plane, error) {
 	}
 	p.views = surface.New(surface.Config{})
 	p.views.Begin(p.Epoch())
-	p.api = httpapi.New(httpapi.Config{
+	p.api = api.New(api.Config{
 		Store: p.store, Bucket: p.bucket, Hosts: hosts{p}, Gateways: gateways{}, Logs: p, Leader: p, Authority: p.authority, Discovery: p, Runtime: p, Registry: p, Views: p.views,
 		NewID: func() string { return ulid.Make().String() }, Rand: rand.Reader,
 	})
@@ -229,31 +229,31 @@ func (gateways) States() []service.GatewayState {
 }
 
 // Runtime says what the script made of it.
-func (p *plane) Runtime() ([]discovery.SourceState, []discovery.Difference, bool) {
+func (p *plane) Runtime() ([]engine.SourceState, []engine.Difference, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return []discovery.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Heard: true, Lag: p.lag}}, p.differences, true
+	return []engine.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Heard: true, Lag: p.lag}}, p.differences, true
 }
 
 // Try condemns what would remove by a tenth of the results.
-func (p *plane) Try(_ context.Context, _ string, c eligibility.Contract, since time.Duration) (discovery.Trial, error) {
+func (p *plane) Try(_ context.Context, _ string, c eligibility.Contract, since time.Duration) (engine.Trial, error) {
 	if since != 6*time.Hour {
-		return discovery.Trial{}, fmt.Errorf("since is %s", since)
+		return engine.Trial{}, fmt.Errorf("since is %s", since)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := discovery.Trial{Lost: p.lost, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, Recorded: 2, Reproduced: 2}
-	t.Removals = append(t.Removals, discovery.Removal{Instance: "i1", At: t.To, Rule: eligibility.FailingCallers, Why: "a third fails", AlsoInForce: c.OutByOutcomes > 100})
+	t := engine.Trial{Lost: p.lost, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, Recorded: 2, Reproduced: 2}
+	t.Removals = append(t.Removals, engine.Removal{Instance: "i1", At: t.To, Rule: eligibility.FailingCallers, Why: "a third fails", AlsoInForce: c.OutByOutcomes > 100})
 	return t, nil
 }
 
 // Standings has a verdict on every instance that runs.
-func (p *plane) Standings(name string) (out []discovery.Standing, observing bool) {
+func (p *plane) Standings(name string) (out []engine.Standing, observing bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, i := range p.instances {
 		if i.Service == name {
-			out = append(out, discovery.Standing{At: time.Unix(1_700_000_000, 0), Served: 400, Declared: discovery.DefaultContract().Profile, Standing: evaluate.Standing{
+			out = append(out, engine.Standing{At: time.Unix(1_700_000_000, 0), Served: 400, Declared: engine.DefaultContract().Profile, Standing: evaluate.Standing{
 				Confidence: eligibility.Confidence{Heard: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
 				Instance:   registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
 				Verdict:    view.Degraded, Rule: eligibility.FailingSome, Weight: 800,
@@ -265,21 +265,21 @@ func (p *plane) Standings(name string) (out []discovery.Standing, observing bool
 }
 
 // Misfits has none.
-func (p *plane) Misfits(string) []discovery.Misfit { return nil }
+func (p *plane) Misfits(string) []engine.Misfit { return nil }
 
 // Guards are those that the script tripped.
-func (p *plane) Guards(string) []discovery.GuardState {
+func (p *plane) Guards(string) []engine.GuardState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.guards)
 }
 
 // Decide takes any decision about any of them.
-func (p *plane) Decide(_ context.Context, name string, d discovery.GuardDecision) ([]discovery.GuardState, error) {
+func (p *plane) Decide(_ context.Context, name string, d engine.GuardDecision) ([]engine.GuardState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.guards) == 0 {
-		return nil, fault.New(fault.NotFound, "`fairlead instances "+name+"` shows what waits", "no guard of service %s has tripped there", name)
+		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` shows what waits", "no guard of service %s has tripped there", name)
 	}
 	for i := range p.guards {
 		p.guards[i].Decision, p.guards[i].By = d.Decision, d.By
@@ -288,8 +288,8 @@ func (p *plane) Decide(_ context.Context, name string, d discovery.GuardDecision
 }
 
 // Probers are one that is well, one that is doubted, and one that is silent.
-func (p *plane) Probers() (all []discovery.ProberState, unlooked int, observing bool) {
-	return []discovery.ProberState{
+func (p *plane) Probers() (all []engine.ProberState, unlooked int, observing bool) {
+	return []engine.ProberState{
 		{Name: "p1", Zone: "a", Connected: true, Targets: 12, Assignment: 7},
 		{Name: "p2", Zone: "a", Connected: true, Targets: 12, Borrowed: 3, Assignment: 7, Suspect: time.Unix(1_700_000_000, 0), Why: "9 of the 12 targets that it looked at last failed"},
 		{Name: "p3", Zone: "b", Gone: true, Silent: 40 * time.Second},
@@ -329,7 +329,7 @@ func (p *plane) Logs(ctx context.Context, q service.LogQuery, emit func([]servic
 		select {
 		case <-written:
 		case <-p.deposed:
-			return fault.New(fault.Unavailable, "ask again", "this control leads no more")
+			return errcode.New(errcode.Unavailable, "ask again", "this control leads no more")
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -508,7 +508,7 @@ func (p *plane) do(args []string) error {
 		p.instances = append(p.instances, service.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: service.InstanceLive, Pid: 42})
 		return nil
 	case "judged": // a transition of an instance
-		x := discovery.Record{
+		x := engine.Record{
 			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingCallers,
 			From: eligibility.Eligible, Why: "a third fails", Row: registry.Instance{Handle: 1},
 		}
@@ -516,14 +516,14 @@ func (p *plane) do(args []string) error {
 	case "trips": // the guard of a group, in a mode
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.guards = append(p.guards, discovery.GuardState{
+		p.guards = append(p.guards, engine.GuardState{
 			Guarded: view.Guarded{ZoneMark: view.ZoneMark{Group: args[1], Zone: "a", Counted: 10, In: 3}, Served: 8}, Mode: view.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
 		})
 		return nil
 	case "differs": // an instance's row from what its host says
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.differences = append(p.differences, discovery.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], What: discovery.HeldDrop, Authority: "-", Registry: "registered"})
+		p.differences = append(p.differences, engine.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], What: engine.HeldDrop, Authority: "-", Registry: "registered"})
 		return nil
 	case "lags": // the host's last word is so old
 		p.mu.Lock()

@@ -18,11 +18,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/fairlead-platform/fairlead/internal/agent"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/agent"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -114,7 +114,7 @@ func freeSocket(path string) error {
 		err = errors.New("something else is there")
 	}
 	if err != nil {
-		return fault.New(fault.Invalid, "name another path by --socket", "cannot listen at %s: %w", path, err)
+		return errcode.New(errcode.Invalid, "name another path by --socket", "cannot listen at %s: %w", path, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), trustTimeout)
 	defer cancel()
@@ -122,7 +122,7 @@ func freeSocket(path string) error {
 	if err != nil {
 		return nil // who listened there is gone
 	}
-	return errors.Join(fault.New(fault.Conflict, "stop that one, or name another path by --socket", "cannot listen at %s: another process listens there", path), conn.Close())
+	return errors.Join(errcode.New(errcode.Conflict, "stop that one, or name another path by --socket", "cannot listen at %s: another process listens there", path), conn.Close())
 }
 
 // ready: it holds something to answer by, or hears the plane.
@@ -141,10 +141,10 @@ func (a *agentRole) identify() (identity.Role, *tls.Config, error) {
 	if a.o.Identity != "" {
 		f, err := credential.Open(a.o.Identity)
 		if err != nil {
-			return "", nil, fault.Wrap(fault.Invalid, "", err)
+			return "", nil, errcode.Wrap(errcode.Invalid, "", err)
 		}
 		if f.Name() != a.o.Name {
-			return "", nil, fault.New(fault.Invalid, "leave --name out, or name the folder of its identity", "the identity in %s is %s, not one named %q", a.o.Identity, f.ID(), a.o.Name)
+			return "", nil, errcode.New(errcode.Invalid, "leave --name out, or name the folder of its identity", "the identity in %s is %s, not one named %q", a.o.Identity, f.ID(), a.o.Name)
 		}
 		a.own = f
 		return identity.Role(f.Role()), f.TLS(), nil
@@ -179,7 +179,7 @@ func readTokens(path string) (map[string]string, error) {
 		return nil, nil
 	}
 	wrong := func(format string, args ...any) error {
-		return fault.New(fault.Invalid, "write lines of WORKLOAD TOKEN into it, and chmod 600", "cannot use the tokens in "+path+": "+format, args...)
+		return errcode.New(errcode.Invalid, "write lines of WORKLOAD TOKEN into it, and chmod 600", "cannot use the tokens in "+path+": "+format, args...)
 	}
 	info, err := os.Stat(path)
 	if err != nil {
@@ -289,12 +289,12 @@ func (Roles) Agent(ctx context.Context, o cli.AgentOptions) (err error) {
 	if o.Name == "" && o.Identity != "" {
 		f, err := credential.Open(o.Identity)
 		if err != nil {
-			return fault.Wrap(fault.Invalid, "", err)
+			return errcode.Wrap(errcode.Invalid, "", err)
 		}
 		o.Name = f.Name()
 	}
 	if err := identity.CheckName(o.Name); err != nil {
-		return fault.Wrap(fault.Invalid, "name the agent by --name", err)
+		return errcode.Wrap(errcode.Invalid, "name the agent by --name", err)
 	}
 	if err := free(port{"--ops", o.Ops}, port{"--listen", o.Listen}); err != nil {
 		return err

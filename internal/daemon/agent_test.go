@@ -19,9 +19,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -88,7 +88,7 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	}
 	defer conn.Close()
 	_, err = fairleadv1.NewResolveServiceClient(conn).Resolve(ctx, &fairleadv1.ResolveRequest{Service: "pay"})
-	if err := fault.FromGRPC(err); !errors.Is(err, fault.Forbidden) || !strings.Contains(err.Error(), "expired") {
+	if err := errcode.FromGRPC(err); !errors.Is(err, errcode.Forbidden) || !strings.Contains(err.Error(), "expired") {
 		t.Errorf("an expired identity asks: %v", err)
 	}
 

@@ -16,18 +16,18 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/admission"
-	"github.com/fairlead-platform/fairlead/internal/control"
-	"github.com/fairlead-platform/fairlead/internal/discovery"
-	"github.com/fairlead-platform/fairlead/internal/evidence"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/service"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/surface/attach"
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
-	"github.com/fairlead-platform/fairlead/internal/surface/stream"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
-	"github.com/fairlead-platform/fairlead/internal/surface/witness"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -37,18 +37,18 @@ func (c *controlRole) assemble() {
 		Name: "fairlead_control_rejected_reports_total", Help: "Instance reports that did not match an assignment, by host.",
 	}, []string{"host"})
 	c.p.ops.Registry().MustRegister(rejected)
-	c.hosts = attach.New(attach.Config{
+	c.hosts = hostrpc.New(hostrpc.Config{
 		Signer: c.authority, Rejected: func(host string) { rejected.WithLabelValues(host).Inc() },
 		PeerName: peerName, Logger: c.p.log.With("part", "attach"), Artifacts: c.artifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
-			return httpapi.Coded(c.api.AuthorizeArtifact(ctx, host, digest))
+			return api.Coded(c.api.AuthorizeArtifact(ctx, host, digest))
 		},
 		Relays: func() []string { return c.views.Doors().Relays },
 		Admit: func(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, error) {
 			return c.leader.AdmitHost(ctx, h, kept)
 		},
 	})
-	c.gateways = stream.New(stream.Config{
+	c.gateways = routestream.New(routestream.Config{
 		PeerName: peerName, Log: c.p.log.With("part", "stream"),
 		Admit: func(ctx context.Context, g service.GatewayState) (view.Epoch, error) {
 			return c.leader.AdmitGateway(ctx, g)
@@ -56,24 +56,24 @@ func (c *controlRole) assemble() {
 		Goodbye: func(ctx context.Context, name string) error { return c.leader.GatewayGoodbye(ctx, name) },
 	})
 	refusals := newRefusals(c.p.ops.Registry())
-	c.views = views.New(views.Config{
+	c.views = viewstream.New(viewstream.Config{
 		Refused: refusals.subscription, Floor: admission.Floor(c.plane.ReconnectFloor),
 		Peer: peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
 	})
 	c.p.ops.Registry().MustRegister(c.views.Collector())
-	c.discovery = discovery.New(discovery.Config{
+	c.discovery = engine.New(engine.Config{
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts.Snapshots(), Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 		CheckPort: checkPort,
 	})
-	c.witness = witness.New(witness.Config{PeerName: peerName, Reporter: c.reporter, Merged: c.merged, Probing: c.probing()})
-	c.leader = control.New(wired(control.Config{
+	c.witness = ingest.New(ingest.Config{PeerName: peerName, Reporter: c.reporter, Merged: c.merged, Probing: c.probing()})
+	c.leader = controller.New(wired(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdicts{c.discovery}, Callers: c.discovery, Name: processName(), LockIsLease: !c.shared(),
 		Address: advertised(c.plane.Advertise, c.listening), SetGateways: c.hosts.SetGateways, Turned: c.turned,
 		Beside: c.beside,
 		Dwell:  c.plane.ReadyDwell, Logger: c.p.log.With("part", "control"), Metrics: c.p.ops.Registry(),
 	}))
 	c.drills = newDrills(c)
-	c.api = httpapi.New(httpapi.Config{
+	c.api = api.New(api.Config{
 		Drills: c.drills,
 		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: c.discovery,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, NewID: newID, Rand: rand.Reader, Version: c.p.Version, Log: c.p.log.With("part", "api"),
@@ -98,10 +98,10 @@ func (c *controlRole) reporter(ctx context.Context) (func(*fairleadv1.ReportOutc
 	r := c.discovery.Reporter(who)
 	return func(m *fairleadv1.ReportOutcomesRequest) bool {
 		calls := uint64(0)
-		seen := make([]discovery.Outcome, len(m.GetRows()))
+		seen := make([]engine.Outcome, len(m.GetRows()))
 		for i, o := range m.GetRows() {
 			calls += min(o.GetBytes(), mostCalled)
-			seen[i] = discovery.Outcome{Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Refused: o.GetRefused(), Unanswered: o.GetUnanswered()}
+			seen[i] = engine.Outcome{Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Refused: o.GetRefused(), Unanswered: o.GetUnanswered()}
 		}
 		r.Weighed(uint64(proto.Size(m)), calls)
 		r.From(evidence.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
@@ -120,16 +120,16 @@ func reporting(ctx context.Context) (string, error) {
 func (c *controlRole) merged(context.Context) (func(*fairleadv1.ReportMergedRequest) bool, error) {
 	r := c.discovery.Relay()
 	return func(m *fairleadv1.ReportMergedRequest) bool {
-		seen := make([]discovery.MergedOutcome, len(m.GetRows()))
+		seen := make([]engine.MergedOutcome, len(m.GetRows()))
 		for i, o := range m.GetRows() {
-			seen[i] = discovery.MergedOutcome{
+			seen[i] = engine.MergedOutcome{
 				Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Compared: o.GetCompared(), Expected: o.GetExpected(),
 				Reporters: o.GetReporters(), Hurt: o.GetHurt(), Refusing: o.GetRefusing(),
-				Apart: witness.Apart(o), Sources: witness.Sources(o.GetSources()),
+				Apart: ingest.Apart(o), Sources: ingest.Sources(o.GetSources()),
 			}
 		}
 		r.Weighed(m.GetBytes(), min(m.GetCalls(), mostCalled*uint64(len(seen))))
-		return r.Take(discovery.MergedSecond{Number: m.GetNumber(), Reports: m.GetReporters(), Callers: m.GetCallers(), Groups: witness.Groups(m.GetGroups()), Seen: seen})
+		return r.Take(engine.MergedSecond{Number: m.GetNumber(), Reports: m.GetReporters(), Callers: m.GetCallers(), Groups: ingest.Groups(m.GetGroups()), Seen: seen})
 	}, nil
 }
 
@@ -179,11 +179,11 @@ func peerRole(ctx context.Context) (role, name string, err error) {
 
 // artifact opens an artifact by digest, for hosts.
 func (c *controlRole) artifact(ctx context.Context, digest string) (io.ReadCloser, error) {
-	r, _, err := c.bucket.Open(ctx, httpapi.ArtifactName(digest))
+	r, _, err := c.bucket.Open(ctx, api.ArtifactName(digest))
 	return r, err
 }
 
-type logReader struct{ *attach.Server }
+type logReader struct{ *hostrpc.Server }
 
 func (l logReader) Logs(ctx context.Context, q service.LogQuery, emit func([]service.LogLine) error) error {
 	return l.StreamLogs(ctx, q, emit)
@@ -214,9 +214,9 @@ func (g gatewayReader) States() []service.GatewayState {
 }
 
 type leaderReader struct {
-	*control.Control
+	*controller.Control
 	store     store.Store
-	discovery *discovery.Plane
+	discovery *engine.Plane
 }
 
 // Alarms are the installation's, or what only a person can settle of a service.

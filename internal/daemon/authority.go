@@ -11,10 +11,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/service"
-	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // trustKey is the record of the authority that a shared store is led under:
@@ -57,7 +57,7 @@ func (c *controlRole) openAuthority(ctx context.Context) error {
 }
 
 func foreignAuthority(folder, what string, r trustRecord) error {
-	return fault.New(fault.Invalid, "copy the authority folder of a control of that store there, or name it by --authority; if it is lost for good: --new-authority, and every role joins again by a new token",
+	return errcode.New(errcode.Invalid, "copy the authority folder of a control of that store there, or name it by --authority; if it is lost for good: --new-authority, and every role joins again by a new token",
 		"%s %s: the store is led under the authority %s since %s", folder, what, r.Fingerprint, r.Since.Format(time.RFC3339))
 }
 
@@ -100,7 +100,7 @@ func (c *controlRole) claim(ctx context.Context, stood uint64) error {
 		if json.Unmarshal(conflict.Stands.Body, &other) == nil && other.Fingerprint == c.authority.Fingerprint() {
 			return nil // by another control that has the same
 		}
-		return fault.New(fault.Conflict, "copy the authority folder of that one here, or name it by --authority, and start again", "another control has recorded its authority meanwhile")
+		return errcode.New(errcode.Conflict, "copy the authority folder of that one here, or name it by --authority, and start again", "another control has recorded its authority meanwhile")
 	}
 	if err != nil {
 		return fmt.Errorf("cannot record the authority: %w", err)
@@ -130,7 +130,7 @@ func (c *controlRole) issue(api string) error {
 	if err != nil || print != c.authority.Fingerprint() || time.Now().After(c.keys.RenewAt()) {
 		host, _, err := net.SplitHostPort(api)
 		if err != nil {
-			return fault.New(fault.Invalid, "give HOST:PORT by --api", "%q is not an address to listen on: %w", api, err)
+			return errcode.New(errcode.Invalid, "give HOST:PORT by --api", "%q is not an address to listen on: %w", api, err)
 		}
 		if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
 			host = ""

@@ -25,7 +25,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // authzCluster runs real servers and can issue a client certificate for any identity.

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 const subscriberRoles = "gateway relay agent caller service"

@@ -15,8 +15,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // callerAt makes the identity of a caller, as an operator does.
@@ -74,20 +74,20 @@ func TestAWorkloadMayNotRegisterForItsNeighbour(t *testing.T) {
 		"connect": func(m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
 			resp, err := byConnect.Register(t.Context(), connect.NewRequest(m))
 			if err != nil {
-				return nil, fault.FromConnect(err)
+				return nil, errcode.FromConnect(err)
 			}
 			return resp.Msg, nil
 		},
 		"gRPC": func(m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
 			resp, err := byGRPC.Register(t.Context(), m)
-			return resp, fault.FromGRPC(err)
+			return resp, errcode.FromGRPC(err)
 		},
 	} {
 		resp, err := observed(t, register, "batch")
 		if err != nil || resp.GetChallenge() == "" {
 			t.Errorf("%s: for itself: %v, %v", protocol, resp, err)
 		}
-		if _, err := observed(t, register, "payments"); !errors.Is(err, fault.Forbidden) || !strings.Contains(err.Error(), "may register instances of service batch only") {
+		if _, err := observed(t, register, "payments"); !errors.Is(err, errcode.Forbidden) || !strings.Contains(err.Error(), "may register instances of service batch only") {
 			t.Errorf("%s: for its neighbour: %v", protocol, err)
 		}
 	}
@@ -97,7 +97,7 @@ func TestAWorkloadMayNotRegisterForItsNeighbour(t *testing.T) {
 func observed(t *testing.T, register func(*fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error), service string) (resp *fairleadv1.RegisterResponse, err error) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
-		if resp, err = register(&fairleadv1.RegisterRequest{Service: service, Address: "127.0.0.1:9"}); !errors.Is(err, fault.Unavailable) {
+		if resp, err = register(&fairleadv1.RegisterRequest{Service: service, Address: "127.0.0.1:9"}); !errors.Is(err, errcode.Unavailable) {
 			break
 		}
 		time.Sleep(20 * time.Millisecond) // there is no signal of it

@@ -8,17 +8,17 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/control"
-	"github.com/fairlead-platform/fairlead/internal/discovery"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/surface/attach"
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
-	"github.com/fairlead-platform/fairlead/internal/surface/stream"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
-	"github.com/fairlead-platform/fairlead/internal/surface/witness"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 )
 
 // controlRole is the control plane of one process: store, authority, bucket,
@@ -31,13 +31,13 @@ type controlRole struct {
 	keys      *identity.Keystore
 	store     store.Store
 	bucket    *dir.Bucket
-	hosts     *attach.Server
-	gateways  *stream.Server
-	leader    *control.Control
-	discovery *discovery.Plane
-	views     *views.Server
-	witness   *witness.Server
-	api       *httpapi.API
+	hosts     *hostrpc.Server
+	gateways  *routestream.Server
+	leader    *controller.Control
+	discovery *engine.Plane
+	views     *viewstream.Server
+	witness   *ingest.Server
+	api       *api.API
 	drills    *drills
 	artifacts artifactMetrics
 	way       *way // to the leader, while standing by

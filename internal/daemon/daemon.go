@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
 // Roles runs the long-running parts for the command line.

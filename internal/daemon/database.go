@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/store/postgres"
-	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
 )
 
 // ballast is what the embedded store keeps back for a full disk, in bytes.
@@ -29,13 +29,13 @@ func checkStore(name string) error {
 	}
 	scheme, _, _ := strings.Cut(name, "://")
 	if scheme != "postgres" && scheme != "postgresql" {
-		return fault.New(fault.Invalid, storeForm, "what --store says is no PostgreSQL URL")
+		return errcode.New(errcode.Invalid, storeForm, "what --store says is no PostgreSQL URL")
 	}
 	if u, err := url.Parse(name); err != nil || u.Fragment != "" {
-		return fault.New(fault.Invalid, storeForm+"; percent-encode what is special in a URL (a password's # as %23)", "what --store says cannot be read as a URL")
+		return errcode.New(errcode.Invalid, storeForm+"; percent-encode what is special in a URL (a password's # as %23)", "what --store says cannot be read as a URL")
 	}
 	if _, err := pgx.ParseConfig(name); err != nil {
-		return fault.New(fault.Invalid, storeForm, "what --store says cannot be read as a PostgreSQL URL")
+		return errcode.New(errcode.Invalid, storeForm, "what --store says cannot be read as a PostgreSQL URL")
 	}
 	return nil
 }
@@ -63,7 +63,7 @@ func openStore(ctx context.Context, p *process, name string) (store.Store, error
 func storeFault(err error) error {
 	switch {
 	case errors.Is(err, store.ErrLocked), errors.Is(err, store.ErrNewer), errors.Is(err, store.ErrReadOnly):
-		return fault.Wrap(fault.Invalid, "name another folder by --data, or use the newer program", err)
+		return errcode.Wrap(errcode.Invalid, "name another folder by --data, or use the newer program", err)
 	}
 	return err
 }
@@ -74,19 +74,19 @@ func databaseFault(err error) error {
 	var answered *pgconn.PgError
 	switch {
 	case errors.Is(err, store.ErrNewer):
-		return fault.Wrap(fault.Invalid, "use the newer program, or another database", err)
+		return errcode.Wrap(errcode.Invalid, "use the newer program, or another database", err)
 	case errors.Is(err, store.ErrReadOnly):
-		return fault.Wrap(fault.Invalid, "name the primary, and a role that may create a schema and write in it", err)
+		return errcode.Wrap(errcode.Invalid, "name the primary, and a role that may create a schema and write in it", err)
 	case errors.Is(err, store.ErrFull):
-		return fault.Wrap(fault.Exhausted, "make room on the server's disk", err)
+		return errcode.Wrap(errcode.Exhausted, "make room on the server's disk", err)
 	case errors.As(err, &answered) && strings.HasPrefix(answered.Code, "28"):
-		return fault.Wrap(fault.Invalid, "look at the user and the password (PGPASSWORD or ~/.pgpass, if not in the URL), and at the server's pg_hba.conf", err)
+		return errcode.Wrap(errcode.Invalid, "look at the user and the password (PGPASSWORD or ~/.pgpass, if not in the URL), and at the server's pg_hba.conf", err)
 	case errors.As(err, &answered) && answered.Code == "3D000":
-		return fault.Wrap(fault.Invalid, "create it, with ENCODING 'UTF8', or name another in --store", err)
+		return errcode.Wrap(errcode.Invalid, "create it, with ENCODING 'UTF8', or name another in --store", err)
 	case isAway(err, answered):
-		return fault.Wrap(fault.Unavailable, "start the server, or name another in --store; nothing was changed, and what is deployed goes on", err)
+		return errcode.Wrap(errcode.Unavailable, "start the server, or name another in --store; nothing was changed, and what is deployed goes on", err)
 	}
-	return fault.Wrap(fault.Invalid, "", err)
+	return errcode.Wrap(errcode.Invalid, "", err)
 }
 
 // isAway says that no server was reached, or one that is starting, ending or full of sessions.

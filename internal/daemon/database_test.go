@@ -17,9 +17,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
-	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func exec(t *testing.T, url, sql string) {
@@ -181,8 +181,8 @@ func TestControlsOfOneStoreHaveOneAuthority(t *testing.T) {
 
 	err := run(t, controlOn(cli.Plane{Store: server.URL}), dataB).end()
 	mustSay(t, err, filepath.Join(dataB, dirAuthority), "holds no authority")
-	if !errors.Is(err, fault.Invalid) || !strings.Contains(fault.HintOf(err), "copy the authority folder") {
-		t.Errorf("%s, %q", fault.CodeOf(err), fault.HintOf(err))
+	if !errors.Is(err, errcode.Invalid) || !strings.Contains(errcode.HintOf(err), "copy the authority folder") {
+		t.Errorf("%s, %q", errcode.CodeOf(err), errcode.HintOf(err))
 	}
 	if _, err := os.Stat(filepath.Join(dataB, dirAuthority)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("an authority was made: %v", err)
@@ -229,8 +229,8 @@ func TestUpOnADatabaseIsAloneThere(t *testing.T) {
 	authority := filepath.Join(data, dirAuthority)
 	err := run(t, up(func(o *cli.UpOptions) { onIt(o); o.Authority = authority }), folder(t)).end()
 	mustSay(t, err, "another control leads", "at 127.0.0.1:")
-	if !errors.Is(err, fault.Conflict) {
-		t.Errorf("its code is %s", fault.CodeOf(err))
+	if !errors.Is(err, errcode.Conflict) {
+		t.Errorf("its code is %s", errcode.CodeOf(err))
 	}
 	if err := first.stop(); err != nil {
 		t.Error(err)

@@ -10,12 +10,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/drill"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/routing"
-	"github.com/fairlead-platform/fairlead/internal/service"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/drill"
 )
 
 // drills runs drills of this control, one at a time. It ends them by its own
@@ -80,7 +80,7 @@ func (d *drills) table() []routing.Standing {
 	for _, r := range d.c.views.Propagations() {
 		published = append(published, r.Service)
 	}
-	return d.c.leader.Standings(published, func(of string) service.Holding { return d.c.views.Holding(ctx, of, views.MostRows) })
+	return d.c.leader.Standings(published, func(of string) service.Holding { return d.c.views.Holding(ctx, of, viewstream.MostRows) })
 }
 
 // may says whether one may begin now.
@@ -93,11 +93,11 @@ func (d *drills) may(length time.Duration) error {
 func (d *drills) mayLocked(length time.Duration) error {
 	switch {
 	case length < drill.Shortest || length > drill.Longest:
-		return fault.New(fault.Invalid, fmt.Sprintf("give --for between %s and %s", drill.Shortest, drill.Longest), "a drill of %s is too short or too long", length)
+		return errcode.New(errcode.Invalid, fmt.Sprintf("give --for between %s and %s", drill.Shortest, drill.Longest), "a drill of %s is too short or too long", length)
 	case d.running:
-		return fault.New(fault.Conflict, "wait for it, or end it by: fairlead drill end", "a drill is under way")
+		return errcode.New(errcode.Conflict, "wait for it, or end it by: fairlead drill end", "a drill is under way")
 	case !d.c.leader.Leading():
-		return fault.New(fault.Unavailable, "", "this control does not lead")
+		return errcode.New(errcode.Unavailable, "", "this control does not lead")
 	}
 	return nil
 }
@@ -215,7 +215,7 @@ func (d *drills) End() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.running || d.last.State != drill.Outage {
-		return fault.New(fault.NotFound, "", "no drill keeps control away")
+		return errcode.New(errcode.NotFound, "", "no drill keeps control away")
 	}
 	if !d.last.Aborted {
 		d.last.Aborted = true

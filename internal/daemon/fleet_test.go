@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func controlAt(api string) func(context.Context, cli.Process) error {
@@ -81,7 +81,7 @@ func TestRolesAreProcessesOfTheirOwnThatJoinByToken(t *testing.T) {
 		t.Error("a prober that control hears is not ready")
 	}
 	// A second of its name would take its stream away, and be taken it, for ever.
-	if err := run(t, proberOf(pj), data).end(); !errors.Is(err, fault.Invalid) || !strings.Contains(err.Error(), "in use by another process") {
+	if err := run(t, proberOf(pj), data).end(); !errors.Is(err, errcode.Invalid) || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("a second prober of the name gave %v", err)
 	}
 
@@ -112,8 +112,8 @@ func TestARoleWithoutAnIdentityAndWithoutAGoodTokenIsRefused(t *testing.T) {
 		"a name that is bad": {Name: "../x", Control: []string{api}, Token: used},
 	} {
 		err := run(t, gatewayOf(j), data).end()
-		if !errors.Is(err, fault.Invalid) && !errors.Is(err, fault.Unauthenticated) {
-			t.Errorf("%s gave %v (%s)", name, err, fault.CodeOf(err))
+		if !errors.Is(err, errcode.Invalid) && !errors.Is(err, errcode.Unauthenticated) {
+			t.Errorf("%s gave %v (%s)", name, err, errcode.CodeOf(err))
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/flock"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // Folders within the data folder. Each role has its own, with a lock.
@@ -41,7 +41,7 @@ func inUse(data string) error {
 		return nil
 	}
 	if err != nil {
-		return fault.New(fault.Invalid, "use another folder by --data, or give this one to this user", "cannot use data folder %s: %w", data, err)
+		return errcode.New(errcode.Invalid, "use another folder by --data, or give this one to this user", "cannot use data folder %s: %w", data, err)
 	}
 	defer f.Close()
 	return take(f, data)
@@ -49,13 +49,13 @@ func inUse(data string) error {
 
 // take locks the file for as long as it is open.
 func take(f *os.File, data string) error {
-	err := flock.Take(f)
-	if errors.Is(err, flock.ErrHeld) {
+	err := fsutil.Take(f)
+	if errors.Is(err, fsutil.ErrHeld) {
 		who := ""
-		if pid := flock.Holder(f); pid != "" {
+		if pid := fsutil.Holder(f); pid != "" {
 			who = ", with pid " + pid
 		}
-		return fault.New(fault.Invalid, "stop that one first, or name another folder by --data", "data folder %s is in use by another process%s", data, who)
+		return errcode.New(errcode.Invalid, "stop that one first, or name another folder by --data", "data folder %s is in use by another process%s", data, who)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot lock data folder %s: %w", data, err)
@@ -67,11 +67,11 @@ func take(f *os.File, data string) error {
 // its format, and locks it.
 func openData(data string) (*lock, error) {
 	if err := os.MkdirAll(filepath.Join(data, dirControl), 0o700); err != nil {
-		return nil, fault.New(fault.Invalid, "name another folder by --data", "cannot make data folder %s: %w", data, err)
+		return nil, errcode.New(errcode.Invalid, "name another folder by --data", "cannot make data folder %s: %w", data, err)
 	}
 	f, err := os.OpenFile(filepath.Join(data, dirControl, fileLock), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, fault.New(fault.Invalid, "name another folder by --data", "cannot use data folder %s: %w", data, err)
+		return nil, errcode.New(errcode.Invalid, "name another folder by --data", "cannot use data folder %s: %w", data, err)
 	}
 	l := &lock{f}
 	if err := l.enter(data); err != nil {
@@ -112,7 +112,7 @@ func checkFormat(data string) error {
 	}
 	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
 	if err != nil || n > format {
-		return fault.New(fault.Invalid, "use the newer program, or another folder by --data",
+		return errcode.New(errcode.Invalid, "use the newer program, or another folder by --data",
 			"data folder %s has format %q and was written by a newer program: this one knows formats up to %d", data, strings.TrimSpace(string(b)), format)
 	}
 	return nil

@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/gateway"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/telemetry"
-	"github.com/fairlead-platform/fairlead/internal/validate"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -85,7 +85,7 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drain, BodyTimeout: cfg.bodyTimeout, Stopping: cfg.stopping, Watch: p.ops.Watch,
 	})
 	if err != nil {
-		return nil, fault.Wrap(fault.Invalid, "", err)
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
 	p.listeners.Store(g.gateway.PublicAddr().String(), nil)
 	p.listeners.Store(g.gateway.PollAddr().String(), nil)
@@ -246,7 +246,7 @@ func (Roles) Gateway(ctx context.Context, o cli.GatewayOptions) (err error) {
 	}
 	// 1. What can be refused is refused before anything is made.
 	if err := identity.CheckName(o.Name); err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if err := free(port{"--listen", o.Listen}, port{"--poll", o.Poll}, port{"--ops", o.Ops}); err != nil {
 		return err

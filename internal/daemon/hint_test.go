@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // A name that joined before joins again by a token that is bound to it, and by no other.
@@ -19,7 +19,7 @@ func TestWhoIsToldToMakeATokenIsToldForWhichName(t *testing.T) {
 		}
 	}
 	none := &trust{role: identity.Host, name: "h1", token: func(context.Context) (string, error) { return "", nil }}
-	if hint := fault.HintOf(none.try(t.Context())); !strings.Contains(hint, "`"+want+"`") {
+	if hint := errcode.HintOf(none.try(t.Context())); !strings.Contains(hint, "`"+want+"`") {
 		t.Errorf("the hint is %q", hint)
 	}
 }

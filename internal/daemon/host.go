@@ -12,10 +12,10 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/host"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/validate"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 // hostRole is one host and its trust.
@@ -71,7 +71,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 func issuer(keys *identity.Keystore, controls []string) func(context.Context, string, []byte) ([]byte, []byte, error) {
 	return func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
 		for _, address := range controls {
-			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, fault.Forbidden) {
+			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
 				return cert, bundle, err
 			}
 		}
@@ -87,7 +87,7 @@ func issueAt(ctx context.Context, keys *identity.Keystore, address, service stri
 	defer func() { err = errors.Join(err, conn.Close()) }()
 	m, err := fairleadv1.NewIdentityServiceClient(conn).IssueService(ctx, &fairleadv1.IssueServiceRequest{Service: service, CsrPem: csr})
 	if err != nil {
-		return nil, nil, fault.FromGRPC(err)
+		return nil, nil, errcode.FromGRPC(err)
 	}
 	return m.GetCertificatePem(), m.GetBundlePem(), nil
 }
@@ -114,14 +114,14 @@ func (Roles) Host(ctx context.Context, o cli.HostOptions) (err error) {
 	}
 	// 1. What can be refused is refused before anything is made.
 	if err := identity.CheckName(o.Name); err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	advertise, err := netip.ParseAddr(o.Advertise)
 	if err != nil {
-		return fault.New(fault.Invalid, "give the IP address at which gateways reach this machine", "--advertise %q is not an address: %w", o.Advertise, err)
+		return errcode.New(errcode.Invalid, "give the IP address at which gateways reach this machine", "--advertise %q is not an address: %w", o.Advertise, err)
 	}
 	if err := validate.Label(o.Zone); err != nil {
-		return fault.New(fault.Invalid, "", "invalid --zone: %w", err)
+		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
 	}
 	if err := free(port{"--ops", o.Ops}); err != nil {
 		return err

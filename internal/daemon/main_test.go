@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/shelter"
+	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
 )
 
 // childEnv makes the test binary the program itself: signals end processes.
@@ -18,7 +18,7 @@ const childEnv = "FAIRLEAD_DAEMON_TEST_CHILD"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
-		shelter.Tests()
+		reaper.Tests()
 		os.Exit(m.Run())
 	}
 	ctx, cancel := Signals()

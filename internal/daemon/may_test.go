@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -58,9 +58,9 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 	defer cancel()
 	ask := func() error {
 		_, err := fairleadv1.NewResolveServiceClient(conn).Resolve(ctx, &fairleadv1.ResolveRequest{Service: "pay"})
-		return fault.FromGRPC(err)
+		return errcode.FromGRPC(err)
 	}
-	if err := until(ctx, func() bool { return errors.Is(ask(), fault.Forbidden) }); err != nil {
+	if err := until(ctx, func() bool { return errors.Is(ask(), errcode.Forbidden) }); err != nil {
 		t.Fatalf("asked, it is answered %v", ask())
 	}
 	if err := ask(); !strings.Contains(err.Error(), "service pay does not allow caller/batch") {

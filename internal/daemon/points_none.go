@@ -2,8 +2,8 @@
 
 package daemon
 
-import "github.com/fairlead-platform/fairlead/internal/control"
+import "github.com/fairlead-platform/fairlead/internal/deploy/controller"
 
 // wired returns the ports as they are. A build with the tag crashpoints, which
 // only tests make, wraps them.
-func wired(c control.Config) control.Config { return c }
+func wired(c controller.Config) controller.Config { return c }

@@ -6,13 +6,13 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/fairlead-platform/fairlead/internal/control"
-	"github.com/fairlead-platform/fairlead/internal/control/crashpoints"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 )
 
 // wired wraps the controller's ports, so that its calls fail, come late or end
 // the process as the file that FAIRLEAD_CRASHPOINTS names asks for.
-func wired(c control.Config) control.Config {
+func wired(c controller.Config) controller.Config {
 	path := os.Getenv("FAIRLEAD_CRASHPOINTS")
 	if path == "" {
 		return c

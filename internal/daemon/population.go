@@ -9,15 +9,15 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/admission"
-	"github.com/fairlead-platform/fairlead/internal/control"
-	"github.com/fairlead-platform/fairlead/internal/service"
-	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // beside runs what runs while this control leads: the discovery plane, and what
 // remembers how many subscribers there are.
-func (c *controlRole) beside(ctx context.Context, l control.Lead) {
+func (c *controlRole) beside(ctx context.Context, l controller.Lead) {
 	known := c.recall(ctx)
 	c.views.Remember(known.Subscribers, known.Services)
 	var remembering sync.WaitGroup
@@ -59,7 +59,7 @@ const rememberEvery = 2 * time.Second
 
 // remember stores the population when a service's count changes, or the admission limit changes
 // by 5%.
-func (c *controlRole) remember(ctx context.Context, l control.Lead, written population) {
+func (c *controlRole) remember(ctx context.Context, l controller.Lead, written population) {
 	floor := admission.Floor(c.plane.ReconnectFloor)
 	for sleep(ctx, rememberEvery) {
 		now := population{Subscribers: c.views.Population(), Services: c.views.SessionCounts()}
@@ -75,7 +75,7 @@ func (c *controlRole) remember(ctx context.Context, l control.Lead, written popu
 	}
 }
 
-func (c *controlRole) writePopulation(ctx context.Context, l control.Lead, p population) error {
+func (c *controlRole) writePopulation(ctx context.Context, l controller.Lead, p population) error {
 	body, err := json.Marshal(p)
 	if err != nil {
 		return fmt.Errorf("cannot encode the population: %w", err)

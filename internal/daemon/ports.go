@@ -6,7 +6,7 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // port is an address that a flag names.
@@ -30,7 +30,7 @@ func free(ports ...port) error {
 func cannotListen(flag, address string, err error) error {
 	hint := fmt.Sprintf("name another by %s; a port of 0 picks one", flag)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fault.New(fault.Invalid, "stop what listens there, or "+hint, "cannot listen on %s (%s): it is in use", address, flag)
+		return errcode.New(errcode.Invalid, "stop what listens there, or "+hint, "cannot listen on %s (%s): it is in use", address, flag)
 	}
-	return fault.New(fault.Invalid, hint, "cannot listen on %s (%s): %w", address, flag, err)
+	return errcode.New(errcode.Invalid, hint, "cannot listen on %s (%s): %w", address, flag, err)
 }

@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/prober"
-	"github.com/fairlead-platform/fairlead/internal/validate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 // proberRole is one prober and its trust.
@@ -87,10 +87,10 @@ func (Roles) Prober(ctx context.Context, o cli.ProberOptions) (err error) {
 	}
 	// 1. What can be refused is refused before anything is made.
 	if err := identity.CheckName(o.Name); err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if err := validate.Label(o.Zone); err != nil {
-		return fault.New(fault.Invalid, "", "invalid --zone: %w", err)
+		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
 	}
 	if err := free(port{"--ops", o.Ops}); err != nil {
 		return err

@@ -8,19 +8,19 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/discovery"
-	"github.com/fairlead-platform/fairlead/internal/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/surface/witness"
-	"github.com/fairlead-platform/fairlead/internal/wire"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
 // probing has probers told what to look at by the discovery plane.
-func (c *controlRole) probing() witness.Probing {
-	return witness.Probing{
+func (c *controlRole) probing() ingest.Probing {
+	return ingest.Probing{
 		Admit: func(ctx context.Context, hello *pb.ProberHello) error {
 			return c.leader.AdmitProber(ctx, hello.GetName(), wire.Epoch(hello.GetEpoch()))
 		},
-		Begin: func(hello *pb.ProberHello) (witness.Prober, error) {
+		Begin: func(hello *pb.ProberHello) (ingest.Prober, error) {
 			s, err := c.discovery.Prober(hello.GetName(), hello.GetZone())
 			if err != nil {
 				return nil, err
@@ -31,7 +31,7 @@ func (c *controlRole) probing() witness.Probing {
 }
 
 // proberStream says what the plane says by the wire's words.
-type proberStream struct{ *discovery.ProberStream }
+type proberStream struct{ *engine.ProberStream }
 
 func (s proberStream) News() (out []*pb.ProbeResponse) {
 	n := s.ProberStream.News()
@@ -52,9 +52,9 @@ func (s proberStream) News() (out []*pb.ProbeResponse) {
 }
 
 func (s proberStream) Take(m *pb.ProbeLooks) bool {
-	looks := make([]discovery.ProbeLook, len(m.GetLooks()))
+	looks := make([]engine.ProbeLook, len(m.GetLooks()))
 	for i, l := range m.GetLooks() {
-		looks[i] = discovery.ProbeLook{
+		looks[i] = engine.ProbeLook{
 			Instance: l.GetInstance(), Result: resultOf(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 			Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 		}

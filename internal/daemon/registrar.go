@@ -9,9 +9,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
 // registrar serves the registry to workloads, which speak gRPC among roles. A
@@ -62,13 +62,13 @@ func answer[Req, Resp, Client any](ctx context.Context, c *controlRole, m *Req, 
 	if !c.shared() || c.leader.Leading() {
 		resp, err := here(ctx, req)
 		if err != nil {
-			return nil, fault.ToGRPC(httpapi.Coded(err))
+			return nil, errcode.ToGRPC(api.Coded(err))
 		}
 		return resp.Msg, nil
 	}
 	leader := c.leader.Leader()
 	if leader.Address == "" {
-		return nil, fault.ToGRPC(fault.New(fault.Unavailable, "ask again in some seconds, or another control", "%w", errors.New(standing(leader))))
+		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "ask again in some seconds, or another control", "%w", errors.New(standing(leader))))
 	}
 	ctx, cancel := context.WithTimeout(ctx, askLeader)
 	defer cancel()
@@ -76,7 +76,7 @@ func answer[Req, Resp, Client any](ctx context.Context, c *controlRole, m *Req, 
 	req.Header().Set(identity.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
 	resp, err := there(dial(&http.Client{Transport: c.way.transport}, "https://"+leader.Address), ctx, req)
 	if err != nil {
-		return nil, fault.ToGRPC(fault.FromConnect(err))
+		return nil, errcode.ToGRPC(errcode.FromConnect(err))
 	}
 	return resp.Msg, nil
 }

@@ -22,9 +22,9 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 )
 
 // TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks: the lease is
@@ -59,7 +59,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 	m := &fairleadv1.RegisterRequest{Service: "batch", Address: strings.TrimPrefix(instance.URL, "http://"), Zone: "z"}
 	var asked *fairleadv1.RegisterResponse
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) { // until the leader observes
-		if asked, err = atStandby.Register(t.Context(), m); !errors.Is(fault.FromGRPC(err), fault.Unavailable) {
+		if asked, err = atStandby.Register(t.Context(), m); !errors.Is(errcode.FromGRPC(err), errcode.Unavailable) {
 			break
 		}
 	}
@@ -78,7 +78,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 		}
 	}
 	for where, at := range map[string]fairleadv1.RegistryServiceClient{"the leader": atLeader, "the standby": atStandby} {
-		if _, err := at.Register(t.Context(), &fairleadv1.RegisterRequest{Service: "no name", Address: m.GetAddress()}); !errors.Is(fault.FromGRPC(err), fault.Invalid) {
+		if _, err := at.Register(t.Context(), &fairleadv1.RegisterRequest{Service: "no name", Address: m.GetAddress()}); !errors.Is(errcode.FromGRPC(err), errcode.Invalid) {
 			t.Errorf("at %s what cannot be a name: %v", where, err)
 		}
 	}
@@ -92,7 +92,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 		t.Errorf("its contract at the standby: %v", err)
 	}
 	_, err = atStandby.Register(t.Context(), &fairleadv1.RegisterRequest{Service: "payments", Address: m.GetAddress()})
-	if !errors.Is(fault.FromGRPC(err), fault.Forbidden) || !strings.Contains(err.Error(), "caller/batch may register instances of service batch only") {
+	if !errors.Is(errcode.FromGRPC(err), errcode.Forbidden) || !strings.Contains(err.Error(), "caller/batch may register instances of service batch only") {
 		t.Errorf("for its neighbour: %v", err)
 	}
 
@@ -102,7 +102,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 	byConnect := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+standby)
 	req := connect.NewRequest(&fairleadv1.RegisterRequest{Service: "payments", Address: "127.0.0.1:9"})
 	req.Header().Set("Fairlead-Principal", "spiffe://fairlead/caller/payments")
-	if _, err := byConnect.Register(t.Context(), req); !errors.Is(fault.FromConnect(err), fault.Forbidden) {
+	if _, err := byConnect.Register(t.Context(), req); !errors.Is(errcode.FromConnect(err), errcode.Forbidden) {
 		t.Errorf("in another's name: %v", err)
 	}
 	if _, err := byConnect.Deregister(t.Context(), connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: entered.GetInstance()})); err != nil {

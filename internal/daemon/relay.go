@@ -13,11 +13,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/relay"
-	"github.com/fairlead-platform/fairlead/internal/surface/stream"
-	"github.com/fairlead-platform/fairlead/internal/validate"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 // relayRole is one relay, the port at which it is subscribed to, and its trust.
@@ -95,7 +95,7 @@ func (r *relayRole) ready() error {
 
 func (r *relayRole) serve(ctx context.Context) {
 	guard := identity.Guard{Socket: identity.SocketRelay, Revoked: r.refusals}
-	r.grpc = grpc.NewServer(append(stream.ServerOptions(),
+	r.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.refusals})),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
@@ -129,10 +129,10 @@ func (Roles) Relay(ctx context.Context, o cli.RelayOptions) (err error) {
 	}
 	// 1. What can be refused is refused before anything is made.
 	if err := identity.CheckName(o.Name); err != nil {
-		return fault.Wrap(fault.Invalid, "", err)
+		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if err := validate.Address(strings.ToLower(o.Advertise)); o.Advertise != "" && err != nil {
-		return fault.New(fault.Invalid, "", "invalid --advertise: %w", err)
+		return errcode.New(errcode.Invalid, "", "invalid --advertise: %w", err)
 	}
 	if err := free(port{"--listen", o.Listen}, port{"--ops", o.Ops}); err != nil {
 		return err

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 const revocationsFile = "revoked.json"
@@ -23,7 +23,7 @@ func (p *process) openRevocations(role identity.Role, dir string) (*identity.Ref
 	list, err := identity.OpenRefusals(filepath.Join(dir, revocationsFile))
 	if err != nil {
 		const hint = "remove the file; it is rebuilt once the control plane is reachable"
-		return nil, fault.Wrap(fault.NeedsOperator, hint, err)
+		return nil, errcode.Wrap(errcode.NeedsOperator, hint, err)
 	}
 	p.ops.Registry().MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "fairlead", Name: "revoked_identities",

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
@@ -90,7 +90,7 @@ func TestRetire_RevokesIdentity(t *testing.T) {
 				t.Errorf("%s by a retired %s: %v", method, role, got)
 			}
 		}
-		if err := c.join(earlierToken, "old"); !errors.Is(err, fault.Forbidden) {
+		if err := c.join(earlierToken, "old"); !errors.Is(err, errcode.Forbidden) {
 			t.Errorf("Join by a retired %s: %v", role, err)
 		}
 	}
@@ -157,7 +157,7 @@ func TestJoin_UnboundTokenCannotTakeNameInUse(t *testing.T) {
 		if failed := slices.DeleteFunc(results, func(err error) bool { return err == nil }); len(failed) != 2 {
 			t.Errorf("%s: want 2 of 3 concurrent joins to fail, got %v", role, failed)
 		}
-		if err := c.join(token(t, c.data, role), "one"); !errors.Is(err, fault.Exists) {
+		if err := c.join(token(t, c.data, role), "one"); !errors.Is(err, errcode.Exists) {
 			t.Errorf("%s with an unbound token: %v", role, err)
 		}
 		c.check(c.join(c.cli("token", "create", "--role", role, "--name", "one"), "one"))

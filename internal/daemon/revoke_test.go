@@ -13,9 +13,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/porttest"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -110,7 +110,7 @@ func refuses(t *testing.T, ctx context.Context, address, identity string) {
 	var err error
 	if until(ctx, func() bool {
 		err = subscribeOnce(ctx, address, identity)
-		return errors.Is(err, fault.Forbidden)
+		return errors.Is(err, errcode.Forbidden)
 	}) != nil || !strings.Contains(err.Error(), "identity is refused") {
 		t.Errorf("at %s it is answered %v", address, err)
 	}
@@ -129,14 +129,14 @@ func subscribeOnce(ctx context.Context, address, identity string) error {
 	defer conn.Close()
 	stream, err := fairleadv1.NewSubscriptionServiceClient(conn).Subscribe(ctx)
 	if err != nil {
-		return fault.FromGRPC(err)
+		return errcode.FromGRPC(err)
 	}
 	hello := &fairleadv1.SubscribeHello{Name: filepath.Base(identity), Session: newID(), HoldsNothing: true, RelaysFailed: true}
 	if err := stream.Send(&fairleadv1.SubscribeRequest{Message: &fairleadv1.SubscribeRequest_Hello{Hello: hello}}); err != nil {
-		return fault.FromGRPC(err)
+		return errcode.FromGRPC(err)
 	}
 	_, err = stream.Recv()
-	return fault.FromGRPC(err)
+	return errcode.FromGRPC(err)
 }
 
 // TestANameIsGivenOnceUnlessItIsAskedForAgain, and never again once it was revoked.

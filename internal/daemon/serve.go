@@ -16,19 +16,19 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/outage"
-	"github.com/fairlead-platform/fairlead/internal/surface/httpapi"
-	"github.com/fairlead-platform/fairlead/internal/surface/stream"
-	"github.com/fairlead-platform/fairlead/internal/validate"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
 // serve opens the sockets and begins to lead.
-func (c *controlRole) serve(ctx context.Context, api string) error {
+func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	// 1. The listeners.
-	ln, err := net.Listen("tcp", api)
+	ln, err := net.Listen("tcp", apiAddr)
 	if err != nil {
-		return cannotListen("--api", api, err)
+		return cannotListen("--api", apiAddr, err)
 	}
 	c.listening = ln.Addr().String()
 	c.p.listeners.Store(c.listening, nil)
@@ -40,13 +40,13 @@ func (c *controlRole) serve(ctx context.Context, api string) error {
 	c.assemble()
 	// Load revocations before serving. Failed writes are retried by followRefusals.
 	err = c.api.SyncRevocations(ctx)
-	if err != nil && !errors.Is(err, httpapi.ErrRevocationsNotSaved) {
+	if err != nil && !errors.Is(err, api.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot read who is refused: %w", err), ln.Close(), c.socket.Close())
 	}
 	// 3. One TLS port: streams for roles, the API for operators.
 	roles, others := identity.Splitter{Log: c.p.log}.Split(c.p.ops.Watch(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
 	guard := identity.Guard{Socket: identity.SocketControl, Revoked: c.refusals}
-	c.grpc = grpc.NewServer(append(stream.ServerOptions(),
+	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.refusals)),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
@@ -64,7 +64,7 @@ func (c *controlRole) serve(ctx context.Context, api string) error {
 	c.serving = start(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// 4. The leader, last: whoever it admits must find everything in place.
 	c.leading = start(ctx, c.leader.Run)
-	c.chores = start(ctx, func(ctx context.Context) error { return c.doChores(ctx, api) })
+	c.chores = start(ctx, func(ctx context.Context) error { return c.doChores(ctx, apiAddr) })
 	c.refusing = start(ctx, c.followRefusals)
 	return nil
 }
@@ -74,7 +74,7 @@ const refusalsEvery = time.Second
 
 // followRefusals takes in what other controls revoked.
 func (c *controlRole) followRefusals(ctx context.Context) error {
-	var away outage.Outage
+	var away logthrottle.Outage
 	for sleep(ctx, refusalsEvery) {
 		switch err := c.api.SyncRevocations(ctx); {
 		case err == nil:
@@ -88,12 +88,12 @@ func (c *controlRole) followRefusals(ctx context.Context) error {
 
 // doChores renews identities and, while leading, collects what nothing names
 // any more.
-func (c *controlRole) doChores(ctx context.Context, api string) error {
+func (c *controlRole) doChores(ctx context.Context, apiAddr string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
 	for {
 		_, revoked := c.refusals.List()
-		if err := c.issue(api); err != nil {
+		if err := c.issue(apiAddr); err != nil {
 			c.p.log.Error("cannot renew the identity of control", "error", err)
 		}
 		select { // the end, or time for a round
@@ -130,8 +130,8 @@ func plain(what string, err error) error {
 	return fmt.Errorf("cannot serve %s: %w", what, err)
 }
 
-func registerIdentity(s *grpc.Server, api *httpapi.API) {
-	fairleadv1.RegisterIdentityServiceServer(s, api.IdentityServer())
+func registerIdentity(s *grpc.Server, apiAddr *api.API) {
+	fairleadv1.RegisterIdentityServiceServer(s, apiAddr.IdentityServer())
 }
 
 // socket is a UNIX listener that only its owner may dial.

@@ -15,9 +15,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/control"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // turned is told when this control begins to lead and when it ends: whoever
@@ -41,7 +41,7 @@ func (c *controlRole) turned(leads bool) {
 }
 
 // standing says for people what one that stands by knows.
-func standing(l control.Leader) string {
+func standing(l controller.Leader) string {
 	switch {
 	case l.Holder == "":
 		return "this control stands by, and knows of none that leads"
@@ -180,8 +180,8 @@ func (w *way) proxy(address string) *httputil.ReverseProxy {
 }
 
 func (w *way) fail(rw http.ResponseWriter, r *http.Request, why error) {
-	err := fault.New(fault.Unavailable, "ask again in some seconds, or another control by --api; deploy, get, revisions and events work meanwhile",
+	err := errcode.New(errcode.Unavailable, "ask again in some seconds, or another control by --api; deploy, get, revisions and events work meanwhile",
 		"what runs is known to the leader only: %w", why)
 	// A caller that has gone is told nothing.
-	_ = w.refuse.Write(rw, r, fault.ToConnect(err))
+	_ = w.refuse.Write(rw, r, errcode.ToConnect(err))
 }

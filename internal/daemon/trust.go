@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // trust keeps a role's identity good: it joins by a token where there is none,
@@ -116,14 +116,14 @@ func (t *trust) join(ctx context.Context, wait bool) error {
 		if err == nil {
 			return nil
 		}
-		refused := errors.Is(err, fault.Unauthenticated) || errors.Is(err, fault.Invalid) || errors.Is(err, fault.Forbidden) ||
-			errors.Is(err, fault.Exists)
+		refused := errors.Is(err, errcode.Unauthenticated) || errors.Is(err, errcode.Invalid) || errors.Is(err, errcode.Forbidden) ||
+			errors.Is(err, errcode.Exists)
 		if refused && !wait {
 			return err
 		}
 		if text := err.Error(); text != last {
 			last = text
-			t.log.Warn("cannot join yet, will try again", "error", err, "hint", fault.HintOf(err))
+			t.log.Warn("cannot join yet, will try again", "error", err, "hint", errcode.HintOf(err))
 		}
 		if !sleep(ctx, trustEvery) {
 			return ctx.Err()
@@ -138,7 +138,7 @@ func (t *trust) try(ctx context.Context) error {
 		return err
 	}
 	if token == "" {
-		return fault.New(fault.Invalid, "make one by `"+tokenFor(t.role, t.name)+"` and give it by --token or --token-file", "%s %s has no identity yet, and no token to join by", t.role, t.name)
+		return errcode.New(errcode.Invalid, "make one by `"+tokenFor(t.role, t.name)+"` and give it by --token or --token-file", "%s %s has no identity yet, and no token to join by", t.role, t.name)
 	}
 	for _, address := range t.controls {
 		ctx, cancel := context.WithTimeout(ctx, trustTimeout)

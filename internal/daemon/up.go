@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 const upGateway = "gw"
@@ -86,10 +86,10 @@ func (in *installation) check() error {
 	seen := map[string]bool{} // :: zone → named already
 	for _, z := range in.o.Zones {
 		if err := identity.CheckName(hostName(z)); err != nil || z == "" {
-			return fault.New(fault.Invalid, "give letters and digits, separated by commas: --zones a,b,c", "%q is not the name of a zone", z)
+			return errcode.New(errcode.Invalid, "give letters and digits, separated by commas: --zones a,b,c", "%q is not the name of a zone", z)
 		}
 		if seen[z] {
-			return fault.New(fault.Invalid, "name each zone once", "zone %q is named twice", z)
+			return errcode.New(errcode.Invalid, "name each zone once", "zone %q is named twice", z)
 		}
 		seen[z] = true
 	}
@@ -117,11 +117,11 @@ func (in *installation) lead(ctx context.Context) error {
 	defer cancel()
 	err := until(limited, in.control.leader.Leading)
 	if other := in.control.leader.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
-		return fault.New(fault.Conflict, "run `fairlead control`, `gateway` and `host` where there is more than one control, or name another store",
+		return errcode.New(errcode.Conflict, "run `fairlead control`, `gateway` and `host` where there is more than one control, or name another store",
 			"another control leads on this store: %s at %s", other.Holder, other.Address)
 	}
 	if err != nil && ctx.Err() == nil {
-		return fault.New(fault.Unavailable, "look at the log, and at the store", "the lead could not be taken within %s", standsBy)
+		return errcode.New(errcode.Unavailable, "look at the log, and at the store", "the lead could not be taken within %s", standsBy)
 	}
 	return err
 }

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/fault"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestUpServesAllRolesAndSaysWhere(t *testing.T) {
@@ -102,8 +102,8 @@ func TestASecondUpOnTheSameFolderIsToldWhoHasIt(t *testing.T) {
 	run(t, up(nil), data).waitFor(upLine)
 	err := run(t, up(nil), data).end()
 	mustSay(t, err, data, "in use", "pid "+strconv.Itoa(os.Getpid()))
-	if !errors.Is(err, fault.Invalid) {
-		t.Errorf("its code is %s", fault.CodeOf(err))
+	if !errors.Is(err, errcode.Invalid) {
+		t.Errorf("its code is %s", errcode.CodeOf(err))
 	}
 }
 
@@ -123,8 +123,8 @@ func TestAPortInUseIsNamedWithItsFlagAndNothingIsMade(t *testing.T) {
 		data := folder(t)
 		err := run(t, up(edit), data).end()
 		mustSay(t, err, taken, flag, "in use")
-		if !errors.Is(err, fault.Invalid) {
-			t.Errorf("%s: its code is %s", flag, fault.CodeOf(err))
+		if !errors.Is(err, errcode.Invalid) {
+			t.Errorf("%s: its code is %s", flag, errcode.CodeOf(err))
 		}
 		if _, err := os.Stat(data); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s: the data folder was made: %v", flag, err)
@@ -142,8 +142,8 @@ func TestADataFolderOfANewerVersionIsRefused(t *testing.T) {
 	}
 	err := run(t, up(nil), data).end()
 	mustSay(t, err, data, "newer program")
-	if !errors.Is(err, fault.Invalid) {
-		t.Errorf("its code is %s", fault.CodeOf(err))
+	if !errors.Is(err, errcode.Invalid) {
+		t.Errorf("its code is %s", errcode.CodeOf(err))
 	}
 	if _, err := os.Stat(filepath.Join(data, dirAuthority)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("something was made in it: %v", err)
@@ -183,7 +183,7 @@ func TestZonesAreNamedOnceEach(t *testing.T) {
 	for _, zones := range [][]string{{"a", "a"}, {"a", ""}, {"a/b"}} {
 		data := folder(t)
 		err := run(t, up(func(o *cli.UpOptions) { o.Zones = zones }), data).end()
-		if !errors.Is(err, fault.Invalid) {
+		if !errors.Is(err, errcode.Invalid) {
 			t.Errorf("zones %q gave %v", zones, err)
 		}
 		if _, err := os.Stat(data); !errors.Is(err, os.ErrNotExist) {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
-	"github.com/fairlead-platform/fairlead/internal/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // TestAnInstanceFindsItsServicesIdentityInItsEnvironment, which its host renews.

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"path/filepath"
 
-	"github.com/fairlead-platform/fairlead/internal/credential"
-	"github.com/fairlead-platform/fairlead/internal/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // identify makes an authority, and what it signs for the plane and for a caller.

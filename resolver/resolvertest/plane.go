@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/identity"
-	"github.com/fairlead-platform/fairlead/internal/surface/views"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -196,12 +196,12 @@ func (p *Plane) NewIncarnation() {
 
 // server is one life of the plane.
 type server struct {
-	views *views.Server
+	views *viewstream.Server
 	stop  func()
 }
 
 func (p *Plane) serve(l net.Listener) *server {
-	s := &server{views: views.New(views.Config{Peer: peerOf, Unlimited: true})}
+	s := &server{views: viewstream.New(viewstream.Config{Peer: peerOf, Unlimited: true})}
 	s.views.Begin(p.epoch)
 	g := grpc.NewServer(grpc.Creds(p.tls))
 	s.views.Register(g)

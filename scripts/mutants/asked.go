@@ -1,9 +1,9 @@
 package main
 
 const (
-	settingGo = "internal/service/desired_setting.go"
-	clocksGo  = "internal/control/world.go"
-	verbsGo   = "internal/service/desired_verbs.go"
+	settingGo = "internal/deploy/service/desired_setting.go"
+	clocksGo  = "internal/deploy/controller/world.go"
+	verbsGo   = "internal/deploy/service/desired_verbs.go"
 )
 
 // asked are the rules of what somebody asks for while something else is in the way.
@@ -36,35 +36,35 @@ func asked() []mutant {
 func processes() []mutant {
 	return []mutant{
 		{
-			"what may have been executed is sent again only where it is idempotent", "internal/gateway/attempt.go",
+			"what may have been executed is sent again only where it is idempotent", "internal/dataplane/gateway/attempt.go",
 			"may := untouched || x.idempotent()", "may := true", inGateway, "TestADeadInstancesIdempotentRequestsAreSentAgainAndOthersAreTold502",
 		},
 		{
-			"a request is sent again twice at most", "internal/gateway/attempt.go",
+			"a request is sent again twice at most", "internal/dataplane/gateway/attempt.go",
 			"within := x.resends+1-x.unsent <= maxResends && x.unsent <= maxUnsent", "within := true", inGateway, "TestARequestIsSentAgainTwiceAtMost",
 		},
 		{
-			"a port rests before it is given away again", "internal/host/ports.go",
+			"a port rests before it is given away again", "internal/deploy/host/ports.go",
 			"return !p.now().Before(e.Until)", "return true", inHost, "TestAPortRestsTenMinutesAfterItsLastHolder",
 		},
 		{
-			"a credit belongs to one gateway at a time", "internal/host/credits.go",
+			"a credit belongs to one gateway at a time", "internal/deploy/host/credits.go",
 			"func (p *purse) free() int { return p.size - p.held() }", "func (p *purse) free() int { return p.size }", inHost, "TestCreditsBelongToOneGatewayAtATime",
 		},
 		{
-			"an instance is live only by a socket of its own", "internal/host/look.go",
+			"an instance is live only by a socket of its own", "internal/deploy/host/look.go",
 			"\t\tif !ok {\n\t\t\tcontinue\n\t\t}\n\t\taddrs", "\t\tif false && !ok {\n\t\t\tcontinue\n\t\t}\n\t\taddrs", inHost, "TestAnInstanceIsLiveOnlyByASocketOfItsOwn",
 		},
 		{
-			"a process that began at another time is not the instance", "internal/host/session.go",
+			"a process that began at another time is not the instance", "internal/deploy/host/session.go",
 			"p.start != start ||", "false ||", inHost, "TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt",
 		},
 		{
-			"a process of another life of the machine is not the instance", "internal/host/adopt.go",
+			"a process of another life of the machine is not the instance", "internal/deploy/host/adopt.go",
 			"r.Boot == h.boot && r.Pid", "r.Pid", inHost, "TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt",
 		},
 		{
-			"a guessed environment is not confirmed by the digest of an intent", "internal/service/desired_intent.go",
+			"a guessed environment is not confirmed by the digest of an intent", "internal/deploy/service/desired_intent.go",
 			"hmac.New(sha256.New, []byte(key))", "hmac.New(sha256.New, nil)", inService, "TestADigestNamesTheIntentAndNothingElse",
 		},
 	}

@@ -1,6 +1,6 @@
 package main
 
-const withdrawGo = "internal/control/withdraw.go"
+const withdrawGo = "internal/deploy/controller/withdraw.go"
 
 // pickers are the rules of those who pick by views.
 func pickers() []mutant {

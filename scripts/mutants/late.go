@@ -2,24 +2,24 @@ package main
 
 // Files and packages of the rules that came later.
 const (
-	worldGo   = "internal/control/world.go"
-	leaveGo   = "internal/control/leave.go"
-	termGo    = "internal/control/term.go"
-	retireGo  = "internal/control/retire.go"
-	holdGo    = "internal/explain/hold.go"
-	seenGo    = "internal/surface/httpapi/seen.go"
-	statusGo  = "internal/surface/httpapi/status.go"
-	drainedGo = "internal/host/retire.go"
-	endGo     = "internal/host/gatewayend.go"
-	creditsGo = "internal/host/credits.go"
-	balanceGo = "internal/host/balance.go"
-	bodyGo    = "internal/gateway/body.go"
-	paceGo    = "internal/gateway/pace.go"
+	worldGo   = "internal/deploy/controller/world.go"
+	leaveGo   = "internal/deploy/controller/leave.go"
+	termGo    = "internal/deploy/controller/term.go"
+	retireGo  = "internal/deploy/controller/retire.go"
+	holdGo    = "internal/deploy/explain/hold.go"
+	seenGo    = "internal/server/api/seen.go"
+	statusGo  = "internal/server/api/status.go"
+	drainedGo = "internal/deploy/host/retire.go"
+	endGo     = "internal/deploy/host/gatewayend.go"
+	creditsGo = "internal/deploy/host/credits.go"
+	balanceGo = "internal/deploy/host/balance.go"
+	bodyGo    = "internal/dataplane/gateway/body.go"
+	paceGo    = "internal/dataplane/gateway/pace.go"
 
-	inHost    = "./internal/host"
-	inGateway = "./internal/gateway"
-	inAPI     = "./internal/surface/httpapi"
-	inExplain = "./internal/explain"
+	inHost    = "./internal/deploy/host"
+	inGateway = "./internal/dataplane/gateway"
+	inAPI     = "./internal/server/api"
+	inExplain = "./internal/deploy/explain"
 )
 
 // absences are the rules about who is not heard.

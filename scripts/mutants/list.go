@@ -2,39 +2,39 @@ package main
 
 // Files that hold the rules.
 const (
-	deployGo    = "internal/control/deploy.go"
-	undeployGo  = "internal/control/undeploy.go"
-	publishGo   = "internal/control/publish.go"
-	exclusiveGo = "internal/control/exclusive.go"
-	collectGo   = "internal/control/collect.go"
-	teardownGo  = "internal/control/teardown.go"
-	trafficGo   = "internal/control/traffic.go"
-	jobGo       = "internal/control/job.go"
-	passGo      = "internal/control/pass.go"
-	membersGo   = "internal/control/members.go"
-	commandsGo  = "internal/control/commands.go"
-	scaleGo     = "internal/control/scale.go"
-	planGo      = "internal/service/plan.go"
-	reachGo     = "internal/service/reach.go"
-	repairGo    = "internal/service/repair.go"
-	warmGo      = "internal/service/warm.go"
-	shareGo     = "internal/service/traffic.go"
-	engineGo    = "internal/saga/engine.go"
-	failGo      = "internal/saga/fail.go"
-	leaseGo     = "internal/lease/rules.go"
+	deployGo    = "internal/deploy/controller/deploy.go"
+	undeployGo  = "internal/deploy/controller/undeploy.go"
+	publishGo   = "internal/deploy/controller/publish.go"
+	exclusiveGo = "internal/deploy/controller/exclusive.go"
+	collectGo   = "internal/deploy/controller/collect.go"
+	teardownGo  = "internal/deploy/controller/teardown.go"
+	trafficGo   = "internal/deploy/controller/traffic.go"
+	jobGo       = "internal/deploy/controller/job.go"
+	passGo      = "internal/deploy/controller/pass.go"
+	membersGo   = "internal/deploy/controller/members.go"
+	commandsGo  = "internal/deploy/controller/commands.go"
+	scaleGo     = "internal/deploy/controller/scale.go"
+	planGo      = "internal/deploy/service/plan.go"
+	reachGo     = "internal/deploy/service/reach.go"
+	repairGo    = "internal/deploy/service/repair.go"
+	warmGo      = "internal/deploy/service/warm.go"
+	shareGo     = "internal/deploy/service/traffic.go"
+	engineGo    = "internal/deploy/saga/engine.go"
+	failGo      = "internal/deploy/saga/fail.go"
+	leaseGo     = "internal/dataplane/gateway/dispatch/rules.go"
 
-	inControl = "./internal/control"
-	inService = "./internal/service"
-	inSaga    = "./internal/saga"
-	inLease   = "./internal/lease"
-	inPoints  = "./internal/control/crashpoints"
+	inControl = "./internal/deploy/controller"
+	inService = "./internal/deploy/service"
+	inSaga    = "./internal/deploy/saga"
+	inLease   = "./internal/dataplane/gateway/dispatch"
+	inPoints  = "./internal/deploy/controller/crashpoints"
 )
 
 // also is what has to go with a rule that stands in two places.
 func (m mutant) also() []mutant {
 	switch m.rule {
 	case "a warm revision is referred to":
-		return []mutant{{m.rule, "internal/service/snapshot.go", `return c.Referenced(revision) || revision != "" && c.Warm == revision`, "return c.Referenced(revision)", m.pkg, m.test}}
+		return []mutant{{m.rule, "internal/deploy/service/snapshot.go", `return c.Referenced(revision) || revision != "" && c.Warm == revision`, "return c.Referenced(revision)", m.pkg, m.test}}
 	case "a resume assigns what hosts have lost":
 		return []mutant{{m.rule, deployGo, "return len(j.subject(r).Value.Lost(j.world())) == 0, nil", "return true, nil", m.pkg, m.test}}
 	case "a hold is acknowledged before what runs is stopped":
@@ -230,7 +230,7 @@ func intents() []mutant {
 			"func (j *job) hold(r saga.Record) string { return j.snapshot().HeldAt(r) }", `func (j *job) hold(saga.Record) string { return "" }`, inControl, "TestAPausedDeployHoldsAtItsNextStepSaysSoAndGoesOnWhenResumed",
 		},
 		{
-			"a write that follows from a read is bound to the version read", "internal/control/led.go",
+			"a write that follows from a read is bound to the version read", "internal/deploy/controller/led.go",
 			"Checks: append(b.checks[:len(b.checks):len(b.checks)], lead)", "Checks: append(b.checks[:0:0], lead)", inControl, "TestWhatChangedBetweenReadAndWriteIsReadAgain",
 		},
 	}

@@ -1,0 +1,56 @@
+package gateway
+
+import (
+	"fmt"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	model "github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// acceptOffer adds an offered instance if its slot was assigned to the host. Otherwise it refuses
+// the credits, which makes the host offer again later. The caller holds h.mu.
+func (p *pollServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
+	id := o.GetInstance()
+	err := p.authorize(h, o)
+	if err == nil {
+		err = p.g.room.offer(h, o)
+	}
+	if err == nil {
+		h.offered[id], h.instances[id] = true, true
+		return
+	}
+	p.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
+	if !h.rejectionLogged {
+		h.rejectionLogged = true
+		p.g.log.Error("offer rejected", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
+	}
+	box.change(func() {
+		if len(id) <= view.InstanceIDLength && len(box.refused) < maxPendingRefusals {
+			box.refused[id] += o.GetGrant()
+		}
+	})
+}
+
+// maxPendingRefusals bounds the memory used for a host that does not read its stream.
+const maxPendingRefusals = 4096
+
+func (p *pollServer) authorize(h *host, o *pb.InstanceOffer) error {
+	verify := p.g.cfg.VerifyAssignment
+	if verify == nil || p.g.room.member(h, o.GetInstance()) != nil {
+		return nil // room.offer rejects any change to a known instance
+	}
+	inSlot := 0
+	for id := range h.instances {
+		if view.SameSlot(id, o.GetInstance()) {
+			inSlot++
+		}
+	}
+	if inSlot >= model.MaxProcessesPerSlot {
+		return fmt.Errorf("the slot already has %d instances", inSlot)
+	}
+	return model.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), model.Instance{
+		ID: o.GetInstance(), Host: h.name, Address: o.GetAddress(),
+		Service: o.GetService(), Revision: o.GetRevision(), Minted: o.GetMinted(), Slot: o.GetSlot(),
+	})
+}

@@ -1,0 +1,85 @@
+package dispatch_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func benchQueue(instances, credits int) *dispatch.Queue {
+	q := dispatch.NewQueue()
+	q.SetRandom(rand.NewPCG(1, 1))
+	q.Govern(&dispatch.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []view.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Open: true})
+	for i := range instances {
+		q.Offer(fmt.Sprintf("i%03d", i), "r", "", credits)
+	}
+	return q
+}
+
+// One request arrives, is granted and ends, with one mutex around the room.
+func BenchmarkArriveGrantEnd(b *testing.B) {
+	for _, n := range []int{1, 3, 100} {
+		for _, load := range []string{"idle", "busy"} {
+			b.Run(fmt.Sprintf("instances=%d/%s", n, load), func(b *testing.B) {
+				q := benchQueue(n, 100)
+				if load == "busy" {
+					for range n * 50 {
+						q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)
+					}
+				}
+				var mu sync.Mutex
+				b.ReportAllocs()
+				b.RunParallel(func(pb *testing.PB) {
+					r := &dispatch.Request{Deadline: time.Hour}
+					for pb.Next() {
+						mu.Lock()
+						in := q.Arrive(r, 0)[0].Instance
+						mu.Unlock()
+						mu.Lock()
+						q.End(in)
+						mu.Unlock()
+					}
+				})
+			})
+		}
+	}
+}
+
+// As many wait as hold a lease: each end grants the first that waits.
+func BenchmarkEndGrantsWhoWaits(b *testing.B) {
+	q := benchQueue(1, 1)
+	now := time.Duration(0)
+	held := q.Arrive(&dispatch.Request{Deadline: time.Hour}, now)[0].Instance
+	reqs := make([]dispatch.Request, 100)
+	for i := range reqs {
+		reqs[i].Deadline = time.Hour
+		q.Arrive(&reqs[i], now)
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		r := q.End(held)[0].Request
+		now++
+		r.Arrived = now
+		q.Arrive(r, now)
+	}
+}
+
+// One of the instances ramps: each pick looks at all.
+func BenchmarkArriveGrantEndWhileOneRamps(b *testing.B) {
+	for _, n := range []int{3, 100} {
+		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
+			q := benchQueue(n, 100)
+			q.Consider(map[string]dispatch.Standing{"i000": {Weight: 100}})
+			r := &dispatch.Request{Deadline: time.Hour}
+			b.ReportAllocs()
+			for b.Loop() {
+				q.End(q.Arrive(r, 0)[0].Instance)
+			}
+		})
+	}
+}

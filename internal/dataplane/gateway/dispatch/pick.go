@@ -1,0 +1,116 @@
+package dispatch
+
+import "math/rand/v2"
+
+// loadBlindRate is the recent failure rate from which an instance's low load is ignored.
+const loadBlindRate = 0.1
+
+// SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
+func (q *Queue) SetRandom(source rand.Source) { q.random = rand.New(source) }
+
+func (q *Queue) randomBelow(n uint64) uint64 {
+	if q.random != nil {
+		return q.random.Uint64N(n)
+	}
+	return rand.Uint64N(n)
+}
+
+// pick chooses an instance with a free credit, from the best rank that has one. It returns avoid
+// only if no other instance has a free credit.
+//
+// No choice follows a fixed order. If it did, a periodic pattern of failing requests would reach
+// the same instance every time and get it ejected.
+func (q *Queue) pick(avoid *Instance) *Instance {
+	for r := range rank(ranks) {
+		if in := q.pickInRank(r, avoid); in != nil {
+			return in
+		}
+	}
+	return avoid
+}
+
+// pickInRank draws an instance at random, and replaces a busy one with the least busy one. An
+// instance with reduced weight gets only its share of the requests, however idle it is. The result
+// is nil if no instance of the rank is available.
+func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
+	drawn, highest := q.candidate(r)
+	if drawn == nil {
+		return nil
+	}
+	reduced := drawn.weight < highest
+	usable := drawn.available(r, avoid) && (!reduced || drawn.inUse < drawn.most())
+	if usable && (reduced || drawn.inUse == 0) {
+		return drawn
+	}
+	least := q.leastBusy(r, highest, avoid)
+	if least == nil {
+		return q.leastBusy(r, 0, avoid)
+	}
+	if rec := q.records[least.ID]; rec == nil || rec.rate() < loadBlindRate {
+		return least
+	}
+	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep
+	// the first draw if possible: a second one would distort the shares.
+	if usable {
+		return drawn
+	}
+	return q.draw(func(in *Instance) bool { return in.weight == highest && in.available(r, avoid) })
+}
+
+// candidate returns a random instance, regardless of load, and the highest weight in the rank.
+func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
+	if !q.uneven {
+		drawn = q.open[q.randomBelow(uint64(len(q.open)))]
+		return drawn, drawn.weight
+	}
+	for _, in := range q.open {
+		if in.rank == r {
+			highest = max(highest, in.weight)
+		}
+	}
+	return q.draw(func(in *Instance) bool { return in.rank == r }), highest
+}
+
+// leastBusy returns the least busy available instance of at least minWeight. Ties are broken at
+// random.
+func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
+	ties := q.ties[:0]
+	for _, in := range q.open {
+		switch {
+		case !in.available(r, avoid) || in.weight < minWeight:
+		case len(ties) == 0 || in.lessBusy(ties[0]):
+			ties = append(ties[:0], in)
+		case !ties[0].lessBusy(in):
+			ties = append(ties, in)
+		}
+	}
+	if q.ties = ties; len(ties) == 0 {
+		return nil
+	}
+	return ties[q.randomBelow(uint64(len(ties)))]
+}
+
+// draw returns a matching open instance at random, in proportion to its share, or nil.
+func (q *Queue) draw(matches func(*Instance) bool) *Instance {
+	var total uint64
+	for _, in := range q.open {
+		if matches(in) {
+			total += in.share()
+		}
+	}
+	at := q.randomBelow(max(total, 1))
+	for _, in := range q.open {
+		if !matches(in) {
+			continue
+		}
+		if at < in.share() {
+			return in
+		}
+		at -= in.share()
+	}
+	return nil
+}
+
+func (in *Instance) available(r rank, avoid *Instance) bool {
+	return in.rank == r && in.inUse < in.owned && in != avoid
+}

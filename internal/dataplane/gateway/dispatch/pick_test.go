@@ -1,0 +1,92 @@
+package dispatch_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+)
+
+// Every fourth request fails at once, and the others stay in flight until `held` newer ones are.
+func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
+	for _, weights := range [][]int{{1000, 1000, 1000, 1000}, {1000, 1000, 1000}, {900, 900, 600}} {
+		for held := range 4 {
+			q := benchQueue(len(weights), 100)
+			standings := map[string]dispatch.Standing{}
+			for i, w := range weights {
+				standings[fmt.Sprintf("i%03d", i)] = dispatch.Standing{Weight: w}
+			}
+			q.Consider(standings)
+			requests, failures := map[string]int{}, map[string]int{}
+			var inFlight []*dispatch.Instance
+			for second := range 100 {
+				seen := map[string]dispatch.Seen{}
+				for i := range 40 {
+					in := q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
+					s := seen[in.ID]
+					requests[in.ID]++
+					if i%4 == 3 {
+						s.Failed++
+						failures[in.ID]++
+						q.End(in)
+					} else {
+						s.OK++
+						inFlight = append(inFlight, in)
+					}
+					if seen[in.ID] = s; len(inFlight) > held {
+						q.End(inFlight[0])
+						inFlight = inFlight[1:]
+					}
+				}
+				q.Judge(seen, false, time.Duration(second)*time.Second)
+			}
+			for id, n := range requests {
+				if 3*failures[id] > n {
+					t.Errorf("weights %v, %d held: %s failed %d of %d", weights, held, id, failures[id], n)
+				}
+			}
+		}
+	}
+}
+
+func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
+	for _, rate := range []int{1, 4, 10, 200} {
+		q, random := fleet(4), rand.New(rand.NewPCG(1, 2))
+		for second := range 20_000 / rate {
+			seen := map[string]dispatch.Seen{}
+			for range rate {
+				id := fmt.Sprint("i", random.IntN(4))
+				s := seen[id]
+				if random.IntN(4) == 0 {
+					s.Failed++
+				} else {
+					s.OK++
+				}
+				seen[id] = s
+			}
+			if ejected, _ := q.Judge(seen, true, time.Duration(second)*time.Second); len(ejected) > 0 {
+				t.Fatalf("%d requests/s: ejected %v after %d s", rate, ejected, second)
+			}
+		}
+	}
+}
+
+// Outlier detection and trials need results from the instances that have been failing.
+func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
+	for _, weight := range []int{100, 500, 1000} {
+		for _, held := range []int{1, 2, 8} {
+			q := benchQueue(4, 100)
+			q.Consider(map[string]dispatch.Standing{"i000": {Weight: weight}})
+			q.Judge(map[string]dispatch.Seen{"i000": {Failed: 20}}, false, 0)
+			got, want := spread(q, 20_000, held)["i000"], 20_000*weight/(3000+weight)
+			if weight == 1000 && held > 1 {
+				want = min(want, max(got, want/2)) // load may divert requests while it is busy
+			}
+			if got < want*85/100 || got > want*115/100 {
+				t.Errorf("weight %d, %d held: %d requests, want about %d", weight, held, got, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,116 @@
+package dispatch_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// spread grants so many leases one after the other, with so many held at a
+// time, and counts those of each instance.
+func spread(q *dispatch.Queue, leases, held int) map[string]int {
+	got := map[string]int{} // :: instance → leases
+	var open []*dispatch.Instance
+	for range leases {
+		if len(open) == held {
+			q.End(open[0])
+			open = open[1:]
+		}
+		in := q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
+		got[in.ID]++
+		open = append(open, in)
+	}
+	return got
+}
+
+func TestWeightsSpreadLeasesInProportionHoweverFewAreHeld(t *testing.T) {
+	for _, held := range []int{1, 2, 5, 40} {
+		for _, c := range []struct {
+			weights []int
+			want    []int // of 2,100
+		}{
+			{[]int{1000, 1000, 1000}, []int{700, 700, 700}},
+			{[]int{1000, 1000, 100}, []int{1000, 1000, 100}},
+			{[]int{1000, 500, 600}, []int{1000, 500, 600}},
+			{[]int{300, 300, 100}, []int{900, 900, 300}},
+		} {
+			t.Run(fmt.Sprint(held, c.weights), func(t *testing.T) {
+				q := benchQueue(3, 100)
+				standings := map[string]dispatch.Standing{}
+				for i, w := range c.weights {
+					standings[fmt.Sprintf("i%03d", i)] = dispatch.Standing{Weight: w}
+				}
+				q.Consider(standings)
+				got := spread(q, 21_000, held)
+				for i, want := range c.want {
+					if n := got[fmt.Sprintf("i%03d", i)] / 10; n < want*9/10-3 || n > want*11/10+3 {
+						t.Errorf("of 21,000 leases %v, want about ten times %v", got, c.want)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestAViewSaysWhichInstancesOfAGroupAreOutAndWhichAreMarked(t *testing.T) {
+	s := &view.Service{
+		Name: "s", Endpoints: []view.Endpoint{
+			{ID: "a", Revision: "r1", Zone: "x", Weight: 1000}, {ID: "b", Zone: "y", Weight: 300}, {ID: "c", Zone: "y", Verdict: view.Ineligible},
+		},
+		Marks: []view.ZoneMark{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: ""}, {Group: "h", Zone: "", DegradedConfidence: true}},
+	}
+	if got := fmt.Sprint(dispatch.StandingsOf(s, "g", "")); got != "map[a:{1000 r1 true false false} b:{300  false false false} c:{0  false false false}]" {
+		t.Errorf("g: %s", got)
+	}
+	if got := fmt.Sprint(dispatch.StandingsOf(s, "h", "")); got != "map[a:{1000 r1 true false false} b:{300  true false false} c:{0  false false false}]" {
+		t.Errorf("h, whose zones are pooled: %s", got)
+	}
+	if dispatch.StandingsOf(nil, "g", "") != nil {
+		t.Error("no view says something")
+	}
+}
+
+func TestAGatewaysZoneIsPreferredWhereItHasItsShareAndThePolicyDoesNotSayAny(t *testing.T) {
+	s := &view.Service{Name: "s", Endpoints: []view.Endpoint{
+		{ID: "a", Revision: "r1", Zone: "x", Weight: 1000}, {ID: "b", Zone: "x", Weight: 1000}, {ID: "c", Zone: "y", Weight: 1000}, {ID: "d", Zone: "z", Verdict: view.Ineligible},
+	}}
+	away := func(zone string) (ids string) {
+		for _, e := range s.Endpoints {
+			if dispatch.StandingsOf(s, "g", zone)[e.ID].Away {
+				ids += e.ID
+			}
+		}
+		return ids
+	}
+	for zone, want := range map[string]string{"": "", "x": "cd", "y": "", "z": "", "nowhere": ""} {
+		if got := away(zone); got != want {
+			t.Errorf("to one in zone %q, away are %q, want %q", zone, got, want)
+		}
+	}
+	s.AnyZone = true
+	if got := away("x"); got != "" {
+		t.Errorf("from any zone alike, and away are %q", got)
+	}
+	s.AnyZone, s.Marks = false, []view.ZoneMark{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: "y"}}
+	if x, y := away("x"), away("y"); x != "" || y != "abd" {
+		t.Errorf("x is marked: away from it are %q, and from y %q", x, y)
+	}
+}
+
+func TestQueue_FailsOpenOnlyWithGuardFloor(t *testing.T) {
+	for floor, want := range map[view.GuardFloor]bool{0: true, 200: true, view.NoFloor: false} {
+		q := benchQueue(2, 10)
+		v := &view.Service{GuardFloor: floor, Endpoints: []view.Endpoint{{ID: "i000"}, {ID: "i001"}}}
+		q.Consider(dispatch.StandingsOf(v, "g", ""))
+		isGrant := func(c dispatch.Command) bool { return c.Verb == dispatch.Grant }
+		got := slices.ContainsFunc(q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0), isGrant) ||
+			slices.ContainsFunc(q.Relent(time.Minute), isGrant)
+		if got != want {
+			t.Errorf("floor %d: dispatched to an ineligible instance = %v, want %v", floor, got, want)
+		}
+	}
+}

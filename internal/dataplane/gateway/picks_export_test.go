@@ -1,0 +1,27 @@
+package gateway
+
+import (
+	"math/rand/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+)
+
+// UseRepeatablePicks sends each group's first request to the instance with the lowest ID, and
+// makes later picks follow a fixed seed. Call it before Run.
+func (g *Gateway) UseRepeatablePicks() {
+	g.room.newQueue = func() *dispatch.Queue {
+		q := dispatch.NewQueue()
+		q.SetRandom(&firstThenSeeded{})
+		return q
+	}
+}
+
+type firstThenSeeded struct{ seeded *rand.PCG }
+
+func (s *firstThenSeeded) Uint64() uint64 {
+	if s.seeded == nil {
+		s.seeded = rand.NewPCG(1, 1)
+		return 1 << 32 // reduces to 0 for any small range
+	}
+	return s.seeded.Uint64()
+}

@@ -1,0 +1,191 @@
+package viewstream
+
+import (
+	"fmt"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+)
+
+// sessions tracks which processes use one service's view, at the leader or at any relay. A session
+// that loses its last connection is missing until it returns or its deadline passes.
+// See docs/adr/0034. It is guarded by Server.mu.
+type sessions struct {
+	// connections by session ID. A session has two when it reconnects before its old connection is
+	// known to be dead.
+	connections map[uint64]int
+	missing     map[uint64]absence
+	// inherited counts the previous leader's sessions that have not returned. Their IDs and
+	// versions are unknown.
+	inherited        int
+	inheritedAbsence absence
+	// Overdue sessions have missed their deadline and left the ledger. They are retained for
+	// maxAbsence, and count as stale again if admissions are deferred.
+	overdue          map[uint64]absence
+	inheritedOverdue int
+	deferrals        *deferrals
+	// catchUpUntil is when the session that returned last must have acknowledged the newest view.
+	catchUpUntil time.Duration
+}
+
+// absence describes a missing session.
+type absence struct {
+	name    string     // for status output
+	applied slo.Number // the oldest view that it may be using
+	owes    slo.Number // the ledger expects acknowledgements of later views
+	since   time.Duration
+	wave    *wave
+}
+
+// maxAbsence is the longest time that a disconnected session counts as stale.
+const maxAbsence = routing.Grace + routing.MaxExtension
+
+func (x *sessions) deadline(a absence) time.Duration {
+	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.until()), a.since+maxAbsence)
+}
+
+// deferrals records when all subscribers that were told to wait should have retried. A subscriber
+// names its services only after admission, so this time applies to every missing session.
+// It is safe for concurrent use.
+type deferrals struct{ deadline atomic.Int64 }
+
+func (d *deferrals) until() time.Duration { return time.Duration(d.deadline.Load()) }
+
+func (d *deferrals) extend(now, wait time.Duration) {
+	next := int64(now + min(wait, maxAbsence))
+	for old := d.deadline.Load(); old < next && !d.deadline.CompareAndSwap(old, next); {
+		old = d.deadline.Load()
+	}
+}
+
+// wave is a group of sessions that compete for readmission. They return in random order, so they
+// share one deadline.
+type wave struct {
+	admitted time.Duration // when the admission rate has allowed all of them back
+	slack    time.Duration // for failure detection, backoff and jitter
+}
+
+// connect records a connection. If the session was missing, it returns the session's position in
+// the ledger. Only a session with a cached view can be an inherited one.
+func (x *sessions) connect(id uint64, cached bool, now time.Duration) (owes slo.Number, returned bool) {
+	x.connections[id]++
+	if x.connections[id] > 1 {
+		return owes, false
+	}
+	_, overdue := x.overdue[id]
+	overdue = overdue || cached && x.inheritedOverdue > 0
+	if owes, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.until() {
+		x.catchUpUntil = now + routing.Grace
+	}
+	return owes, returned
+}
+
+// forget stops waiting for a session, and reports whether the ledger still awaited it.
+func (x *sessions) forget(id uint64, cached bool) (owes slo.Number, awaited bool) {
+	if a, ok := x.missing[id]; ok {
+		delete(x.missing, id)
+		return a.owes, true
+	}
+	if _, ok := x.overdue[id]; ok {
+		delete(x.overdue, id)
+		return owes, false
+	}
+	if cached && x.inheritedOverdue > 0 {
+		x.inheritedOverdue--
+	}
+	if cached && x.inherited > 0 {
+		x.inherited--
+		return owes, true
+	}
+	return owes, false
+}
+
+// disconnect removes a connection, and reports whether the session is now missing. A nil absence
+// means that the session unsubscribed.
+func (x *sessions) disconnect(id uint64, a *absence) bool {
+	if x.connections[id]--; x.connections[id] > 0 {
+		return false
+	}
+	delete(x.connections, id)
+	if a != nil {
+		x.missing[id] = *a
+	}
+	return a != nil
+}
+
+// anyVersion is later than every published version.
+var anyVersion = slo.Number{Epoch: ^uint64(0)}
+
+// addStale adds the missing sessions that may be using a view older than n. x may be nil.
+func (x *sessions) addStale(p *routing.Pickers, n slo.Number, now time.Duration) {
+	if x == nil {
+		return
+	}
+	byName := map[string]int{}
+	add := func(a absence, count int) {
+		if left := x.deadline(a) - now; left > 0 {
+			byName[a.name] += count
+			p.For = max(p.For, left)
+		}
+	}
+	if count := x.inherited + x.inheritedOverdue; count > 0 {
+		add(x.inheritedAbsence, count)
+	}
+	for _, absences := range []map[uint64]absence{x.missing, x.overdue} {
+		for _, a := range absences {
+			if a.applied.Before(n) {
+				add(a, 1)
+			}
+		}
+	}
+	for name, count := range byName {
+		p.Add(count, func() string { return fmt.Sprintf("%d %s, disconnected", count, name) })
+	}
+}
+
+// disconnected returns all missing sessions. x may be nil.
+func (x *sessions) disconnected(now time.Duration) (p routing.Pickers) {
+	x.addStale(&p, anyVersion, now)
+	return p
+}
+
+// awaited returns how much longer a session counts as missing. x may be nil.
+func (x *sessions) awaited(id uint64, now time.Duration) time.Duration {
+	if x == nil || x.missing[id].wave == nil {
+		return 0
+	}
+	return max(0, x.deadline(x.missing[id])-now)
+}
+
+// expire marks sessions as overdue and returns their number by ledger position.
+func (x *sessions) expire(now time.Duration) map[slo.Number]int {
+	expired := map[slo.Number]int{}
+	if x.inherited > 0 && now >= x.deadline(x.inheritedAbsence) {
+		expired[slo.Number{}] = x.inherited
+		x.inheritedOverdue, x.inherited = x.inherited, 0
+	}
+	for id, a := range x.missing {
+		if now >= x.deadline(a) {
+			x.overdue[id] = a
+			expired[a.owes]++
+			delete(x.missing, id)
+		}
+	}
+	maps.DeleteFunc(x.overdue, func(_ uint64, a absence) bool { return now >= a.since+maxAbsence })
+	if now >= x.inheritedAbsence.since+maxAbsence {
+		x.inheritedOverdue = 0
+	}
+	return expired
+}
+
+// absent counts the missing sessions, including those that expire has yet to mark as overdue.
+// x may be nil.
+func (x *sessions) absent() int {
+	if x == nil {
+		return 0
+	}
+	return len(x.missing) + x.inherited
+}

@@ -1,0 +1,108 @@
+package controller_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
+	for _, cause := range []string{"lost", "drained"} {
+		t.Run(cause, func(t *testing.T) {
+			inRegion(t, 1, func(r *rig) {
+				c := r.start(options{})
+				r.admit(c, "b")
+				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+				r.serves(10*time.Second, "hello", "hello-00001")
+				before := r.live("hello-00001")
+				moved := before[slices.IndexFunc(before, func(i service.Instance) bool { return i.Host == "b" })]
+				g := r.gateways.Gateway("g1")
+				revoked := func(slot string) bool {
+					route, _ := g.Table().Route("hello")
+					return route.Revokes(slot)
+				}
+
+				if cause == "lost" {
+					r.hosts.Disconnect("b")
+				} else if err := c.DrainHost(r.t.Context(), "b", true); err != nil {
+					r.t.Fatal(err)
+				}
+				r.within(time.Minute, "the slot is revoked", func() bool { return revoked(moved.Slot) })
+				ready := slices.DeleteFunc(r.live("hello-00001"), func(i service.Instance) bool {
+					return revoked(i.Slot) || i.LiveFor < time.Second
+				})
+				if len(ready) != 2 {
+					r.t.Errorf("%d instances were ready at the revocation, want 2", len(ready))
+				}
+
+				time.Sleep(time.Second)
+				c.stop()
+				g.Restart()
+				if !revoked(moved.Slot) || revoked("hello-00001.3") {
+					r.t.Errorf("wrong revocations after a restart without control: %+v", g.Table().Routes())
+				}
+			})
+		})
+	}
+}
+
+func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		c := r.start(options{})
+		admit := func(ip string, confirmed bool, want error) {
+			h := service.Host{Name: "b", Zone: "z2", IP: ip, IPConfirmed: confirmed}
+			if _, err := c.AdmitHost(r.t.Context(), h, view.Epoch{}); !errors.Is(err, want) {
+				r.t.Errorf("AdmitHost(%+v) = %v, want %v", h, err, want)
+			}
+		}
+		admit("10.0.0.1", false, nil)
+		admit("10.0.0.2", false, nil)
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.serves(10*time.Second, "hello", "hello-00001")
+		admit("10.0.0.2", false, nil)
+		admit("10.0.0.3", false, errcode.Forbidden)
+		admit("10.0.0.3", true, nil)
+	})
+}
+
+// rejectingHosts rejects the reports of instances whose revision UID is "old".
+type rejectingHosts struct{ controller.Hosts }
+
+func (h rejectingHosts) States() []service.HostState {
+	states := h.Hosts.States()
+	for k, s := range states {
+		states[k].Instances = nil
+		for _, i := range s.Instances {
+			if i.Minted == "old" {
+				states[k].Rejected = append(states[k].Rejected, i)
+			} else {
+				states[k].Instances = append(states[k].Instances, i)
+			}
+		}
+	}
+	return states
+}
+
+func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		old := service.Revision{Name: "hello-00001", Service: "hello", Minted: "old"}
+		old.Template.Command = []string{"zero"}
+		epoch := view.Epoch{Incarnation: "lost", Number: 1, Nonce: "n"}
+		if err := r.hosts.Assign(r.t.Context(), epoch, "a", old.Assignment("hello-00001.0", 0)); err != nil {
+			r.t.Fatal(err)
+		}
+		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = rejectingHosts{c.Hosts} }})
+		r.deploy("hello", "one")
+		r.serves(20*time.Second, "hello", "hello-00002")
+		r.within(time.Minute, "an alert is raised", func() bool { return len(c.Alarms()) > 0 })
+		r.within(3*time.Minute, "the instance is stopped", func() bool {
+			return len(r.live("hello-00001")) == 0 && len(c.Alarms()) == 0
+		})
+	})
+}

@@ -1,0 +1,166 @@
+package controller_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+var crashes = hosttest.Behaviour{NeverListens: true, ExitAfter: 50 * time.Millisecond}
+
+// hostError is a platform failure: the host cannot launch the process.
+var hostError = hosttest.Behaviour{NeverListens: true, ExitAfter: time.Millisecond, HostError: true}
+
+// breakRelease applies b to one release and makes all others healthy.
+func (r *rig) breakRelease(release string, b hosttest.Behaviour) {
+	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		if runs(a, release) {
+			return b
+		}
+		return hosttest.Behaviour{}
+	})
+}
+
+func (r *rig) retry(name string) {
+	r.t.Helper()
+	r.verb(name, func(d service.Desired) (service.Desired, error) {
+		return service.Retry(d, list[saga.Record](r, service.KindSaga, name))
+	})
+}
+
+func (r *rig) awaitFailure(limit time.Duration, kind string, state saga.State, code saga.Code) {
+	r.t.Helper()
+	r.within(limit, kind+" is "+string(state)+" with "+string(code), func() bool {
+		s := r.saga("hello", kind)
+		return s.State == state && s.Code == code
+	})
+}
+
+// staysUp fails the test if the revision's only process is replaced within two minutes.
+func (r *rig) staysUp(revision string) {
+	r.t.Helper()
+	r.serves(time.Second, "hello", revision)
+	before := r.live(revision)[0].ID
+	time.Sleep(2 * time.Minute)
+	if now := r.hosts.Running(); len(now) != 1 || now[0].ID != before || r.held("hello", "g1") {
+		r.t.Fatalf("running = %+v, want only %s, with no queued requests", now, before)
+	}
+}
+
+func TestDeploy_ReleaseFailureIsNotRetried(t *testing.T) {
+	for code, tc := range map[saga.Code]struct {
+		behaviour hosttest.Behaviour
+		limit     time.Duration
+	}{
+		service.FailureCrashLoop:   {crashes, 5 * time.Second},
+		service.FailureNotReady:    {hosttest.Behaviour{NeverListens: true}, 15 * time.Second},
+		service.FailureCannotStart: {hosttest.Behaviour{Refuse: "no such command"}, time.Second},
+	} {
+		t.Run(string(code), func(t *testing.T) {
+			inRegion(t, 1, func(r *rig) {
+				r.start(options{})
+				r.swap("hello", "one")
+				r.serves(10*time.Second, "hello", "hello-00001")
+				r.breakRelease("two", tc.behaviour)
+				r.swap("hello", "two")
+				r.awaitFailure(tc.limit, service.WorkDeploy, saga.Failed, code)
+				r.breakRelease("two", hosttest.Behaviour{})
+				r.staysUp("hello-00001")
+				r.retry("hello")
+				r.serves(10*time.Second, "hello", "hello-00003")
+			})
+		})
+	}
+}
+
+func TestDeploy_FailedReleaseSurvivesRestartsAndEdits(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		c := r.start(options{})
+		r.swap("hello", "one")
+		r.serves(10*time.Second, "hello", "hello-00001")
+		r.breakRelease("two", crashes)
+		r.edit("hello", "two", func(*service.Desired) {})
+		r.awaitFailure(5*time.Second, service.WorkDeploy, saga.Compensating, service.FailureCrashLoop)
+		c.stop()
+		r.breakRelease("two", hosttest.Behaviour{})
+		c = r.start(options{})
+		edits := append([]func(){
+			func() { r.scaleTo("hello", 2) },
+			func() { c.stop(); r.start(options{}) },
+			func() { r.verb("hello", service.Pause) },
+			func() { r.verb("hello", service.Resume) },
+			func() { r.traffic("hello", service.Target{Percent: 100, Tag: "stable"}) },
+			func() { r.scaleTo("hello", 1) },
+		}, slices.Repeat([]func(){func() { r.restart("hello") }}, service.KeptSagas+10)...)
+		for _, edit := range edits {
+			edit()
+			r.leads(time.Minute, "hello", "hello-00001")
+			if got, want := len(r.live("hello-00001")), r.desired("hello").Instances; got != want {
+				t.Fatalf("live instances = %d, want %d", got, want)
+			}
+		}
+		r.staysUp("hello-00001")
+		if got := r.revision("hello-00002").State; got != service.RevisionFailed {
+			t.Errorf("revision state = %s, want failed", got)
+		}
+	})
+}
+
+func TestDeploy_PlatformFailureResumesTheSameRevision(t *testing.T) {
+	for code, behaviour := range map[saga.Code]hosttest.Behaviour{
+		service.FailureHostError:       hostError,
+		service.FailureHostUnreachable: {ReadyAfter: 2 * time.Second},
+	} {
+		t.Run(string(code), func(t *testing.T) {
+			inRegion(t, 1, func(r *rig) {
+				r.start(options{})
+				r.breakRelease("run", behaviour)
+				r.write("hello", func(d *service.Desired) { d.Template.ReadyTimeout = 10 * time.Second })
+				time.Sleep(time.Second)
+				if code == service.FailureHostUnreachable {
+					r.hosts.Disconnect(r.revision("hello-00001").Slots[0].Host)
+				}
+				r.awaitFailure(15*time.Second, service.WorkDeploy, saga.Waiting, code)
+				r.breakRelease("run", hosttest.Behaviour{})
+				r.serves(time.Minute, "hello", "hello-00001")
+			})
+		})
+	}
+}
+
+func TestRollback_CrashingRevisionIsNotRetried(t *testing.T) {
+	for name, tc := range map[string]struct {
+		resolve func(*rig)
+		want    string
+	}{
+		"retry":   {func(r *rig) { r.retry("hello") }, "hello-00001"},
+		"abort":   {func(r *rig) { _ = r.abort("hello") }, "hello-00002"},
+		"traffic": {func(r *rig) { r.traffic("hello", service.Target{Percent: 100}) }, "hello-00002"},
+		"deploy":  {func(r *rig) { r.edit("hello", "three", func(*service.Desired) {}) }, "hello-00003"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inRegion(t, 1, func(r *rig) {
+				r.start(options{})
+				r.swap("hello", "one")
+				r.serves(10*time.Second, "hello", "hello-00001")
+				r.swap("hello", "two")
+				r.serves(10*time.Second, "hello", "hello-00002")
+				r.breakRelease("one", crashes)
+				if _, err := r.rollback("hello", ""); err != nil {
+					t.Fatal(err)
+				}
+				r.awaitFailure(5*time.Second, service.WorkTraffic, saga.Failed, service.FailureCrashLoop)
+				r.breakRelease("one", hosttest.Behaviour{})
+				r.scaleTo("hello", 1)
+				r.staysUp("hello-00002")
+				tc.resolve(r)
+				r.leads(10*time.Second, "hello", tc.want)
+				r.staysUp(tc.want)
+			})
+		})
+	}
+}

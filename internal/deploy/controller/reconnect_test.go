@@ -1,0 +1,61 @@
+package controller_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+)
+
+// disconnectedCaller is always expected to reconnect, and never does.
+type disconnectedCaller struct{ pickers }
+
+func (d *disconnectedCaller) MayPick(name string, instances []string) routing.Pickers {
+	d.Withdraw(name, instances)
+	if p := d.pickers.MayPick(name, instances); !p.Nobody() {
+		return p
+	}
+	return routing.Pickers{Callers: 1, For: time.Minute, Extended: true}
+}
+
+func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*rig)) {
+	inRegion(t, 1, func(r *rig) {
+		r.start(options{edit: func(c *controller.Config) { c.Callers = &disconnectedCaller{} }})
+		r.write("hello", edit)
+		r.serves(time.Minute, "hello", "hello-00001")
+		f(r)
+	})
+}
+
+func TestStop_ExtendedOncePerOperation(t *testing.T) {
+	withDisconnectedCaller(t, func(d *service.Desired) { d.Instances = 3 }, func(r *rig) {
+		r.write("hello", func(d *service.Desired) { d.Round++ })
+		time.Sleep(routing.Grace + routing.MaxExtension)
+		if n := r.runningOf("hello-00001"); n != 4 {
+			r.t.Fatalf("%d instances are running, want the 3 old ones and one replacement", n)
+		}
+		r.within(time.Minute, "the other slots restart without an extension", func() bool { return r.catalog("hello").Round == 1 })
+	})
+}
+
+func TestStop_ExtendedCollectionDoesNotBlockDeploys(t *testing.T) {
+	withDisconnectedCaller(t, func(*service.Desired) {}, func(r *rig) {
+		r.deploy("hello", "two")
+		time.Sleep(200 * time.Second)
+		r.deploy("hello", "three")
+		r.serves(10*time.Second, "hello", "hello-00003")
+		if r.runningOf("hello-00001") != 1 {
+			r.t.Fatal("the first revision stopped while a disconnected caller may use it")
+		}
+		r.within(time.Minute, "the extension ends", func() bool { return r.runningOf("hello-00001") == 0 })
+	})
+}
+
+func TestStop_NotExtendedWhileRequestsAreQueued(t *testing.T) {
+	withDisconnectedCaller(t, func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, func(r *rig) {
+		r.deploy("hello", "two")
+		r.serves(2*routing.Grace, "hello", "hello-00002")
+	})
+}

@@ -1,0 +1,287 @@
+package controller_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// cachingClient stands in for a resolver: it keeps the last published view across control restarts.
+type cachingClient struct {
+	*viewstream.Server
+	cached         atomic.Pointer[view.Service]
+	unacknowledged atomic.Bool
+}
+
+func (c *cachingClient) Publish(v *view.Service, _ view.Nature) { c.cached.Store(v) }
+
+func (c *cachingClient) MayPick(string, []string) routing.Pickers {
+	if c.unacknowledged.Load() {
+		return routing.Pickers{Callers: 1}
+	}
+	return routing.Pickers{}
+}
+
+type discoveryVerdicts struct{ *engine.Plane }
+
+func (v discoveryVerdicts) Of(service, instance string) controller.Verdict {
+	r := v.Readiness(service, instance)
+	return controller.Verdict{Ready: r.Ready, Before: r.Before, Unseen: r.Unseen, Why: r.Why}
+}
+
+// restoreRig runs the controller with the real discovery engine.
+type restoreRig struct {
+	*rig
+	client  *cachingClient
+	control *running
+}
+
+// startControl starts a leader that the hosts reach a second later than clients do.
+func (r *restoreRig) startControl() {
+	bucket, err := dir.Open(r.t.TempDir())
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.unheard("a")
+	r.unheard("b")
+	r.control = r.start(options{edit: func(c *controller.Config) {
+		d := engine.New(engine.Config{Store: c.Store, Bucket: bucket, Hosts: r.hosts, Views: r.client})
+		c.Verdicts, c.Callers = discoveryVerdicts{d}, d
+		c.Beside = func(ctx context.Context, l controller.Lead) { d.Run(ctx, l) }
+	}})
+	time.Sleep(time.Second)
+	r.hosts.Connect("a")
+	r.hosts.Connect("b")
+}
+
+// backup copies the store by replaying its commits, which preserves record versions.
+func (r *restoreRig) backup() *memory.Backend {
+	must := func(err error) {
+		if err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	ctx, disk := r.t.Context(), memory.New(memory.Options{Incarnation: r.store.Incarnation()})
+	_, last, err := r.store.List(ctx, "")
+	must(err)
+	w, err := r.store.Watch(ctx, 0)
+	must(err)
+	defer w.Close()
+	for range last {
+		commit, err := w.Next(ctx)
+		must(err)
+		a := store.Apply{ID: fmt.Sprint("backup-", commit.Sequence)}
+		for _, c := range commit.Changes {
+			a.Writes = append(a.Writes, store.Write{Key: c.Key, Any: true, Body: c.Body, Delete: c.Deleted})
+		}
+		_, err = disk.Open().Apply(ctx, a)
+		must(err)
+	}
+	return disk
+}
+
+// afterRestore calls f with control stopped, hello-00002 running, and a store that knows only
+// hello-00001, whose new processes behave as given.
+func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f func(*restoreRig)) {
+	inRegion(t, 2, func(base *rig) {
+		r := &restoreRig{rig: base, client: &cachingClient{Server: viewstream.New(viewstream.Config{})}}
+		r.startControl()
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Instances = []string{"one"}, 2
+			if exclusive {
+				d.Template.Handover = service.HandoverExclusive
+			}
+		})
+		r.serves(time.Minute, "hello", "hello-00001")
+		time.Sleep(5 * time.Second)
+		backup := r.backup()
+		r.deploy("hello", "two")
+		r.serves(time.Minute, "hello", "hello-00002")
+		r.awaitStopped("hello-00001")
+		r.control.stop()
+		r.disk, r.store = backup, backup.Open()
+		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+			if runs(a, "one") {
+				return restored
+			}
+			return hosttest.Behaviour{}
+		})
+		f(r)
+	})
+}
+
+func (r *restoreRig) awaitStopped(revision string) {
+	r.t.Helper()
+	r.within(3*time.Minute, revision+" stops", func() bool { return r.runningOf(revision) == 0 })
+}
+
+// assertServedFor checks continuously that the client and both gateways use live instances only.
+func (r *restoreRig) assertServedFor(d time.Duration) {
+	r.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		v := r.client.cached.Load()
+		if v.InRotation() != 2 {
+			r.t.Fatalf("endpoints = %+v, want 2 in rotation", v.Endpoints)
+		}
+		for _, e := range v.Endpoints {
+			if !slices.ContainsFunc(r.live(e.Revision), func(i service.Instance) bool { return i.ID == e.ID }) {
+				r.t.Fatalf("the view names %s of %s, which is not live", e.ID, e.Revision)
+			}
+		}
+		if !r.answered("hello", "g1") || !r.answered("hello", "g2") {
+			r.t.Fatal("a gateway routes to a revision without live instances")
+		}
+	}
+}
+
+func TestRestore_RunningInstancesServeUntilRestoredRevisionIsReady(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 100 * time.Second}, func(r *restoreRig) {
+		r.client.unacknowledged.Store(true)
+		r.startControl()
+		r.assertServedFor(20 * time.Second)
+		r.control.stop() // recovery must survive a restart
+		r.startControl()
+		r.assertServedFor(95 * time.Second)
+		r.serves(time.Second, "hello", "hello-00001")
+		if got := r.client.cached.Load().Endpoints[0].Revision; got != "hello-00001" {
+			t.Errorf("the view names %s, want the restored revision", got)
+		}
+		if r.runningOf("hello-00002") != 2 {
+			t.Error("instances stopped before the client acknowledged the new view")
+		}
+		r.client.unacknowledged.Store(false)
+		r.awaitStopped("hello-00002")
+	})
+}
+
+func TestRestore_DisconnectedGatewaysKeepTheirInstances(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 10 * time.Second}, func(r *restoreRig) {
+		r.gateways.Gateway("g1").Cut()
+		r.gateways.Gateway("g2").Cut()
+		r.startControl()
+		r.assertServedFor(2 * time.Minute)
+		r.gateways.Gateway("g1").Heal()
+		r.gateways.Gateway("g2").Heal()
+		r.awaitStopped("hello-00002")
+	})
+}
+
+func TestRestore_DeployReplacesRevisionThatNeverBecomesReady(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{NeverListens: true}, func(r *restoreRig) {
+		r.startControl()
+		r.assertServedFor(2 * time.Minute)
+		r.deploy("hello", "three")
+		r.assertServedFor(20 * time.Second)
+		r.serves(time.Minute, "hello", "hello-00003")
+		r.awaitStopped("hello-00002")
+	})
+}
+
+func TestRestore_ExclusiveRevisionsDoNotOverlap(t *testing.T) {
+	afterRestore(t, true, hosttest.Behaviour{}, func(r *restoreRig) {
+		r.startControl()
+		r.within(30*time.Second, "the restored revision runs", func() bool {
+			if r.runningOf("hello-00001") > 0 && r.runningOf("hello-00002") > 0 {
+				r.t.Fatal("both revisions are running")
+			}
+			return r.runningOf("hello-00001") == 2
+		})
+		r.serves(time.Minute, "hello", "hello-00001")
+	})
+}
+
+// afterRestoreWithAbsentHost restores a backup in which an exclusive service runs on host a. It has
+// since moved to host b, which is not in the backup and does not reach the new leader.
+func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restoreRig)) {
+	inRegion(t, 1, func(base *rig) {
+		r := &restoreRig{rig: base}
+		r.unheard("b")
+		r.control = r.start(options{})
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Instances = []string{"one"}, 1
+			d.Template.Handover = service.HandoverExclusive
+		})
+		r.serves(time.Minute, "hello", "hello-00001")
+		time.Sleep(5 * time.Second)
+		backup := r.backup()
+		r.hosts.Connect("b")
+		if _, err := r.control.AdmitHost(r.t.Context(), service.Host{Name: "a"}, view.Epoch{}); err != nil {
+			r.t.Fatal(err)
+		}
+		if err := r.control.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+		r.deploy("hello", "two")
+		r.serves(time.Minute, "hello", "hello-00002")
+		r.control.stop()
+		r.unheard("b")
+		if seenByGateway {
+			r.gateways.Gateway("g1").Polled("a", "b")
+		}
+		r.disk, r.store = backup, backup.Open()
+		r.control = r.start(options{})
+		time.Sleep(3 * time.Second)
+		r.gateways.Gateway("g1").Polled("a")
+		f(r)
+	})
+}
+
+func TestRestore_ExclusiveRevisionWaitsForUnreportedHost(t *testing.T) {
+	for _, retire := range []bool{false, true} {
+		afterRestoreWithAbsentHost(t, true, func(r *restoreRig) {
+			time.Sleep(2 * time.Minute)
+			r.control.stop() // the wait must survive a restart
+			r.control = r.start(options{})
+			time.Sleep(2 * time.Minute)
+			if r.runningOf("hello-00001") > 0 {
+				r.t.Fatal("the restored revision started before host b reported")
+			}
+			if !retire {
+				r.hosts.Connect("b")
+			} else if err := r.control.RetireHost(r.t.Context(), "b"); err != nil {
+				r.t.Fatal(err)
+			}
+			r.within(15*time.Second, "the restored revision runs", func() bool { return r.runningOf("hello-00001") > 0 })
+			if !retire && r.runningOf("hello-00002") > 0 {
+				r.t.Fatal("both revisions are running")
+			}
+		})
+	}
+}
+
+func TestRestore_ExclusiveDeployDoesNotBypassUnreportedHost(t *testing.T) {
+	afterRestoreWithAbsentHost(t, true, func(r *restoreRig) {
+		r.deploy("hello", "three")
+		time.Sleep(time.Minute)
+		if running := r.hosts.Running(); len(running) != 1 || running[0].Host != "b" {
+			r.t.Fatalf("running = %+v, want only the instance on host b", running)
+		}
+		r.hosts.Connect("b")
+		r.within(2*time.Minute, "the service runs on host a only", func() bool {
+			running := r.hosts.Running()
+			return len(running) == 1 && running[0].Host == "a" && r.answered("hello", "g1")
+		})
+	})
+}
+
+func TestRestore_StrayOfExclusiveServiceStopsPromptly(t *testing.T) {
+	afterRestoreWithAbsentHost(t, false, func(r *restoreRig) {
+		time.Sleep(20 * time.Second)
+		r.hosts.Connect("b")
+		r.within(10*time.Second, "the stray stops", func() bool { return r.runningOf("hello-00002") == 0 })
+	})
+}

@@ -1,0 +1,130 @@
+package controller_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+func (r *rig) revokeHost(name string) {
+	r.put(store.Key{Kind: service.KindRevoked, Name: "host." + name}, 0, struct{}{})
+	r.hosts.Disconnect(name)
+}
+
+func (r *rig) slotRevoked(slot service.Slot) bool {
+	route, _ := r.gateways.Gateway("g1").Table().Route("hello")
+	return route.Revokes(slot.ID)
+}
+
+// startWithLead starts a control plane and returns the interface that discovery would use.
+func (r *rig) startWithLead() controller.Lead {
+	leads := make(chan controller.Lead, 1)
+	r.start(options{edit: func(c *controller.Config) {
+		c.Beside = func(ctx context.Context, l controller.Lead) { leads <- l; <-ctx.Done() }
+	}})
+	return <-leads
+}
+
+func TestRevokeHost_ReplacesInstancesBeforeLeaseExpires(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		lead := r.startWithLead()
+		r.deploy("hello", "one")
+		r.serves(10*time.Second, "hello", "hello-00001")
+		slot := r.revision("hello-00001").Slots[0]
+		r.revokeHost(slot.Host)
+		r.within(time.Second, "the slot is revoked", func() bool {
+			return r.slotRevoked(slot) && lead.Evicted("hello")
+		})
+		r.within(10*time.Second, "the slot is replaced", func() bool {
+			return r.revision("hello-00001").Slots[0].Host != slot.Host && !lead.Evicted("hello")
+		})
+	})
+}
+
+func TestRevokeHost_ExclusiveServiceWaitsForRetirement(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		c := r.start(options{})
+		r.swap("hello", "one")
+		r.serves(10*time.Second, "hello", "hello-00001")
+		slot := r.revision("hello-00001").Slots[0]
+		r.admit(c, slot.Host)
+		r.revokeHost(slot.Host)
+		r.within(time.Second, "the slot is revoked", func() bool { return r.slotRevoked(slot) })
+		time.Sleep(2 * time.Minute)
+		c.stop()
+		c = r.start(options{}) // restarts the host's lease
+		time.Sleep(10 * time.Second)
+		if got := r.revision("hello-00001").Slots[0]; got != slot || !r.slotRevoked(slot) {
+			r.t.Fatalf("slot = %+v, want %+v and revoked", got, slot)
+		}
+		if err := c.RetireHost(r.t.Context(), slot.Host); err != nil {
+			r.t.Fatal(err)
+		}
+		r.within(10*time.Second, "the replacement runs", func() bool {
+			host := r.revision("hello-00001").Slots[0].Host
+			return host != slot.Host && r.liveOn(host, "hello-00001") == 1
+		})
+	})
+}
+
+func TestRetireHost_RevokesSlotsWithoutSpareHost(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		c := r.start(options{})
+		r.deploy("hello", "one")
+		r.serves(10*time.Second, "hello", "hello-00001")
+		slot := r.revision("hello-00001").Slots[0]
+		r.admit(c, slot.Host)
+		r.hosts.Disconnect("a")
+		r.hosts.Disconnect("b")
+		time.Sleep(time.Minute)
+		if r.slotRevoked(slot) {
+			r.t.Fatal("the slot was revoked before the retirement")
+		}
+		if err := c.RetireHost(r.t.Context(), slot.Host); err != nil {
+			r.t.Fatal(err)
+		}
+		r.within(time.Second, "the slot is revoked", func() bool { return r.slotRevoked(slot) })
+		c.stop()
+		if lead := r.startWithLead(); !lead.Evicted("hello") {
+			r.t.Error("a new leader does not report the eviction")
+		}
+	})
+}
+
+// lateReports hides the hosts' reports while pending is set.
+type lateReports struct {
+	controller.Hosts
+	pending *atomic.Bool
+}
+
+func (h lateReports) States() []service.HostState {
+	states := h.Hosts.States()
+	for i := range states {
+		states[i].Reported = states[i].Reported && !h.pending.Load()
+	}
+	return states
+}
+
+func TestScale_AssignsSlotPlacedBeforeHostsFirstReport(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		var pending atomic.Bool
+		r.start(options{edit: func(c *controller.Config) { c.Hosts = lateReports{c.Hosts, &pending} }})
+		r.deploy("hello", "one")
+		r.serves(10*time.Second, "hello", "hello-00001")
+		time.Sleep(time.Minute)
+		host := func() string { return r.revision("hello-00001").Slots[0].Host }
+		old := host()
+		pending.Store(true)
+		r.revokeHost(old)
+		time.Sleep(500 * time.Millisecond)
+		pending.Store(false)
+		r.within(10*time.Second, "the replacement runs", func() bool {
+			return host() != old && r.liveOn(host(), "hello-00001") == 1
+		})
+	})
+}

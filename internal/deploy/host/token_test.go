@@ -1,0 +1,22 @@
+package host_test
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+func TestAssign_RenewsTokenWithoutRestart(t *testing.T) {
+	r := start(t)
+	a := assignment(hosttest.TemplateOf(hosttest.Prints))
+	instances := map[string]bool{}
+	for _, a.Token = range []string{"first", "second"} {
+		if err := r.Assign(a); err != nil {
+			t.Fatal(err)
+		}
+		in := r.awaitLive(t)
+		if instances[in.GetId()] = true; in.GetAssignmentToken() != a.Token || len(instances) != 1 {
+			t.Errorf("report = %v, want the first instance with token %q", in, a.Token)
+		}
+	}
+}

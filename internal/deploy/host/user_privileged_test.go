@@ -1,0 +1,74 @@
+//go:build privileged
+
+package host_test
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// script serves with the system's own interpreter, which every user can run,
+// and says what it can read.
+const script = `
+import http.server, os, sys
+class H(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        out = ["uid=%d gid=%d groups=%s" % (os.getuid(), os.getgid(), sorted(os.getgroups())), "cwd=" + os.getcwd(), "home=" + os.environ["HOME"]]
+        for p in sys.argv[2:]:
+            try:
+                os.listdir(p) if os.path.isdir(p) else open(p).close()
+                out.append("reads " + p)
+            except OSError:
+                out.append("cannot read " + p)
+        for d in (os.getcwd(), os.environ["TMPDIR"]):
+            open(d + "/mine", "w").close()
+        self.send_response(200); self.end_headers(); self.wfile.write("\n".join(out).encode())
+http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), H).serve_forever()
+`
+
+func TestANamedUserCannotReadTheHostsFolder(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Fatal("this test starts a process as another user: run it as root")
+	}
+	data := t.TempDir()
+	dir := filepath.Join(data, "host")
+	users := filepath.Join("/var/tmp", "fairlead-test-"+filepath.Base(filepath.Dir(data)))
+	t.Cleanup(func() {
+		if err := os.RemoveAll(users); err != nil {
+			t.Error(err)
+		}
+	})
+	sock := filepath.Join(data, "api.sock")
+	l, err := net.Listen("unix", sock)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	if err := os.Chmod(sock, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r := startIn(t, dir, func(c *host.Config) { c.UserDir = users; c.Path = "/usr/bin:/bin" })
+	r.assign(t, service.Template{
+		User:    "nobody",
+		Command: []string{"/usr/bin/python3", "-c", script, "$(PORT)", dir, filepath.Join(dir, "slots"), filepath.Join(dir, "marker.json"), sock},
+	})
+	in := r.awaitLive(t)
+	got := get(t, in.GetAddress(), "/")
+	for _, want := range []string{"uid=65534", "cwd=" + users, "home=/nonexistent"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in %s", want, got)
+		}
+	}
+	if strings.Contains(got, "\nreads ") || strings.Count(got, "cannot read") != 4 {
+		t.Errorf("it can read: %s", got)
+	}
+	if strings.Contains(got, "groups=[0") {
+		t.Errorf("it kept root's groups: %s", got)
+	}
+}

@@ -1,0 +1,51 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+)
+
+// BenchmarkOutcomesByIdentity measures what it costs to find 60,000 instances by
+// their identities as reports come in, 20 rows each (decision 0024).
+func BenchmarkOutcomesByIdentity(b *testing.B) {
+	const instances, perBatch = 60_000, 20
+	st := memory.Open(memory.Options{})
+	defer st.Close()
+	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Hosts: &hosts{changed: make(chan struct{})}})
+	t := p.begin(context.Background(), &lead{store: st, number: 1})
+	p.set(t)
+	ids := make([]string, instances)
+	for i := range ids {
+		ids[i] = fmt.Sprintf("01M8N67BYMY78NVWWS0%07d", i)
+		x, _ := t.reg.Put(registry.Instance{ID: ids[i], Service: fmt.Sprint("s", i%450), Address: "127.0.0.1:1", Listening: true})
+		t.enter(x)
+	}
+	reporters := make([]*Reporter, instances)
+	seen := make([][]Outcome, len(reporters))
+	for i := range reporters {
+		reporters[i] = p.Reporter(fmt.Sprint("caller/", i))
+		for k := range perBatch {
+			seen[i] = append(seen[i], Outcome{Instance: ids[(i*7919+k*450)%instances], OK: 10})
+		}
+	}
+	n := 0
+	report := func() {
+		i := n % len(reporters)
+		n++
+		reporters[i].Take(uint64(n), seen[i])
+		if i == len(reporters)-1 {
+			t.ingest.Seal()
+		}
+	}
+	for range reporters { // each has told of a second before
+		report()
+	}
+	for b.Loop() {
+		report()
+	}
+	b.ReportMetric(float64(b.N)*perBatch/b.Elapsed().Seconds(), "rows/s")
+}

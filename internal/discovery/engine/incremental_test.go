@@ -1,0 +1,222 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+)
+
+func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
+	for seed := range uint64(8) {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			inRegion(t, func(r *rig) {
+				c := newChurn(r, 4, 6)
+				defer func() { c.leader.stop() }()
+				random := rand.New(rand.NewPCG(seed, 0))
+				for step := range 40 {
+					if step%10 == 0 {
+						c.connect(fmt.Sprint("p", step))
+					}
+					if step == 25 {
+						contract := DefaultContract()
+						contract.ProbeInterval = 3
+						contract.Dependencies = []eligibility.Dependency{{Name: "db"}}
+						r.declare(contract)
+					}
+					c.change(random)
+					c.run(1)
+					c.checkAssignment()
+					c.checkHostCache()
+				}
+				c.run(leavingFor + relistEvery)
+				c.checkAssignment()
+				c.checkHostCache()
+				got := c.rows()
+				c.leader.stop()
+				c.leader = r.begin()
+				c.run(linger + 2)
+				if d := cmp.Diff(c.rows(), got); d != "" {
+					r.t.Errorf("registry (-rebuilt +incremental):\n%s", d)
+				}
+			})
+		})
+	}
+}
+
+func TestAssignment_EqualsRebuildAcrossProberCapacity(t *testing.T) {
+	inRegion(t, func(r *rig) {
+		c := newChurn(r, 1, mostTargets-1)
+		defer c.leader.stop()
+		c.connect("p")
+		c.run(1)
+		for _, step := range []struct{ add, remove int }{{3, 0}, {0, 1}, {0, 4}, {1, 0}} {
+			c.hosts.edit(func(hosts []service.HostState) {
+				hosts[0].Instances = hosts[0].Instances[step.remove:]
+				c.add(&hosts[0], step.add)
+			})
+			c.run(1)
+			c.checkAssignment()
+		}
+	})
+}
+
+// churn changes a fleet and compares the leader's incremental state with a recomputation.
+type churn struct {
+	t       *testing.T
+	leader  *leading
+	hosts   *zones
+	probers map[*ProberStream]map[uint32]ProbeTarget // the targets that each has received
+	created int
+}
+
+func newChurn(r *rig, hosts, instances int) *churn {
+	c := &churn{
+		t: r.t, hosts: &zones{changed: make(chan struct{})},
+		probers: map[*ProberStream]map[uint32]ProbeTarget{},
+	}
+	for i := range hosts {
+		h := service.HostState{Connected: true, Reported: true}
+		h.Name, h.Zone = fmt.Sprint("h", i), fmt.Sprint("z", i%2)
+		c.add(&h, instances)
+		c.hosts.hosts = append(c.hosts.hosts, h)
+	}
+	r.hostsAre = c.hosts
+	c.leader = r.begin()
+	time.Sleep(time.Second / 2)
+	return c
+}
+
+func (c *churn) add(h *service.HostState, n int) {
+	for range n {
+		c.created++
+		h.Instances = append(h.Instances, service.Instance{
+			ID: fmt.Sprintf("i%05d", c.created), Service: "s", Revision: "s-00001", Host: h.Name,
+			Slot: service.SlotID("s-00001", c.created), Address: "127.0.0.1:1", State: service.InstanceLive,
+		})
+	}
+}
+
+func (c *churn) connect(name string) {
+	s, err := c.leader.Prober(name, "z0")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.probers[s] = map[uint32]ProbeTarget{}
+}
+
+func (c *churn) change(random *rand.Rand) {
+	var withdrawn []string
+	c.hosts.edit(func(hosts []service.HostState) {
+		h := &hosts[random.IntN(len(hosts))]
+		i := &h.Instances[random.IntN(len(h.Instances))]
+		switch random.IntN(8) {
+		case 0:
+			c.add(h, 3)
+		case 1: // an unexplained removal, which needs confirmation
+			h.Instances = h.Instances[:1]
+		case 2:
+			i.State = service.InstanceExited
+		case 3:
+			i.Word.Unready = !i.Word.Unready
+		case 4:
+			i.Word.Dependencies = []service.DependencyWord{{Name: "db", Degraded: random.IntN(1000)}}
+		case 5:
+			i.Address = fmt.Sprint("127.0.0.1:", 2+random.IntN(1000))
+		case 6:
+			h.Silent = time.Minute - h.Silent
+		case 7:
+			withdrawn = []string{i.ID}
+		}
+	})
+	c.leader.Withdraw("s", withdrawn)
+}
+
+func (c *churn) run(ticks int) {
+	for range ticks {
+		time.Sleep(time.Second)
+		synctest.Wait()
+		for s, received := range c.probers {
+			s.Beat()
+			select {
+			case <-s.Wake():
+			default:
+				continue
+			}
+			news := s.News()
+			for _, x := range news.Targets {
+				received[x.Handle] = x
+			}
+			for _, handle := range news.Dropped {
+				delete(received, handle)
+			}
+		}
+	}
+}
+
+func (c *churn) rows() (rows []registry.Instance) {
+	c.leader.peek(func(t *term) { rows = t.reg.Of("s") })
+	return slices.DeleteFunc(rows, func(x registry.Instance) bool { return x.Gone })
+}
+
+func (c *churn) checkHostCache() {
+	c.leader.peek(func(t *term) {
+		for _, h := range c.hosts.States() {
+			got := t.cached(h)
+			if got == nil {
+				continue
+			}
+			if d := t.compareHost(h, t.reg.OnHost(h.Name)); len(d) > 0 {
+				c.t.Fatalf("cached host differs from the registry: %+v", d)
+			}
+			if d := cmp.Diff(t.newCachedHost(h).ready, got.ready); d != "" {
+				c.t.Fatalf("self-reports of %s (-rebuilt +cached):\n%s", h.Name, d)
+			}
+		}
+	})
+}
+
+func (c *churn) checkAssignment() {
+	var lookers []looker
+	var spots []spot
+	rows := slices.DeleteFunc(c.rows(), func(x registry.Instance) bool { return x.Terminating })
+	for _, x := range rows {
+		spots = append(spots, spot{x.ID, x.Zone})
+	}
+	c.leader.peek(func(t *term) {
+		for s := range c.probers {
+			lookers = append(lookers, looker{s.m.Name, s.m.Zone})
+		}
+		picks := assign(lookers, spots, mostTargets)
+		if !maps.EqualFunc(picks, t.probing.picks, pick.same) || t.probing.unlooked != len(spots)-len(picks) {
+			c.t.Fatalf("assigned %v with %d left over, want %v", t.probing.picks, t.probing.unlooked, picks)
+		}
+		for s, received := range c.probers {
+			var ids []string
+			want := map[uint32]ProbeTarget{}
+			for _, row := range rows {
+				if probers := picks[row.ID].probers; slices.Contains(probers, s.m.Name) {
+					x := t.probing.targets[row.ID]
+					ids = append(ids, row.ID)
+					want[row.Handle] = ProbeTarget{
+						Handle: row.Handle, ID: row.ID, Address: row.Address,
+						Check: x.check, Interval: x.interval, Alone: len(probers) == 1,
+					}
+				}
+			}
+			if !slices.Equal(ids, s.m.Targets) || !maps.Equal(want, received) {
+				c.t.Fatalf("prober %s (-rebuilt +incremental):\n%s%s",
+					s.m.Name, cmp.Diff(ids, s.m.Targets), cmp.Diff(want, received))
+			}
+		}
+	})
+}

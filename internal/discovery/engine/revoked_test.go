@@ -1,0 +1,66 @@
+package engine
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestView_ExcludesRevokedSlots(t *testing.T) {
+	inRegion(t, func(r *rig) {
+		r.hosts.run(3)
+		c := newCaller(t)
+		r.views = c
+		l := r.begin()
+		defer l.stop()
+		time.Sleep(5 * time.Second)
+		l.lead.mu.Lock()
+		l.lead.revoked = []view.SlotRange{{Revision: "s-00001", Start: 2, End: 4}}
+		l.lead.mu.Unlock()
+		r.hosts.run(5) // i4 is new in a revoked slot
+		time.Sleep(3 * time.Minute)
+		synctest.Wait()
+		if got, want := fmt.Sprint(c.picks()), "[i1 i2 i5]"; got != want {
+			t.Errorf("view = %s, want %s", got, want)
+		}
+	})
+}
+
+func TestView_EmptyIsAuthoritativeOnlyAfterEviction(t *testing.T) {
+	for _, tc := range []struct{ evicted, restart bool }{
+		{true, false}, {true, true}, {false, false}, {false, true},
+	} {
+		inRegion(t, func(r *rig) {
+			r.hosts.run(2)
+			c := newCaller(t)
+			r.views = c
+			l := r.begin()
+			time.Sleep(10 * time.Second)
+			if tc.restart { // the client misses the eviction, and the new leader has no instances
+				l.stop()
+				r.retired = true
+				l = r.begin()
+			}
+			defer l.stop()
+			l.lead.mu.Lock()
+			l.lead.revoked = []view.SlotRange{{Revision: "s-00001", End: 2}}
+			l.lead.evicted = tc.evicted
+			l.lead.mu.Unlock()
+			time.Sleep(2 * time.Second)
+			if tc.restart {
+				if len(c.picks()) != 2 {
+					t.Errorf("%+v: the view was emptied before hosts could report", tc)
+				}
+				time.Sleep(confirmTimeout)
+				r.expect(l, "") // the retired host's report is ignored
+			}
+			synctest.Wait()
+			if got := c.picks(); (len(got) == 0) != tc.evicted {
+				t.Errorf("%+v: the client picks %v", tc, got)
+			}
+		})
+	}
+}

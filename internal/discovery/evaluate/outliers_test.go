@@ -1,0 +1,53 @@
+package evaluate
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+)
+
+func TestOutliers_HistoryNamesReporters(t *testing.T) {
+	s := newSimulation(t.Name(), 4,
+		simClient{"service/cart", 40, failFirst(1, 1, 0)},
+		simClient{"agent/m1", 4, failFirst(1, 1, 0)},
+		simClient{"service/unaffected", 4, failFirst(0, 0, 0)})
+	s.advance(30)
+	last := s.history[len(s.history)-1]
+	why := last.Account().Why
+	if last.Rule != eligibility.FailingCallers || !strings.HasSuffix(why, "service/cart, agent/m1") {
+		t.Errorf("last transition is %s: %s", last.Rule, why)
+	}
+}
+
+func TestOutliers_ExplainNamesBlocker(t *testing.T) {
+	for want, c := range map[eligibility.Blocker]struct {
+		size   int
+		client simClient
+	}{
+		eligibility.BelowThreshold: {4, simClient{"gateway/g", 80, failFirst(1, 0.12, 0)}},
+		eligibility.TooFewResults:  {4, simClient{"gateway/g", 1, failFirst(1, 1, 0)}},
+		eligibility.NoPeers:        {1, simClient{"gateway/g", 80, failFirst(1, 1, 0)}},
+		eligibility.PeersFailToo:   {4, simClient{"gateway/g", 80, failFirst(4, 1, 0)}},
+		eligibility.SingleWorkload: {4, simClient{"service/w", 80, failFirst(1, 1, 0)}},
+	} {
+		s := newSimulation(t.Name(), c.size, c.client)
+		s.advance(20)
+		got := s.Standings("s")[0].Account
+		if got.Blocker != want || !strings.Contains(got.Why, string(want)) || s.BlockedEjections("s")[want] == 0 {
+			t.Errorf("blocker is %q (%s), want %q", got.Blocker, got.Why, want)
+		}
+	}
+}
+
+func TestOutliers_ProbesConfirmOneWorkload(t *testing.T) {
+	s := newSimulation(t.Name(), 4, simClient{"service/w", 80, failFirst(1, 1, 0)})
+	s.advance(21)
+	// One prober is not enough by itself while the other succeeds.
+	s.ingest.Probes(1, []evidence.Look{{Instance: 1, Result: eligibility.Failed}, {Instance: 1, Result: eligibility.Failed}})
+	s.advance(2)
+	if got := s.Standings("s")[0].Rule; got != eligibility.FailingCallers {
+		t.Errorf("rule is %s", got)
+	}
+}

@@ -1,0 +1,175 @@
+package identity
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// Guard asks [May] before every call on one socket, and puts the [Peer] into
+// the context of what it lets through.
+type Guard struct {
+	Socket Socket
+	// Now is time.Now when nil. A connection can outlive its certificate.
+	Now func() time.Time
+	// Revoked is checked on every call. It may be nil.
+	Revoked *Refusals
+}
+
+// LocalMiddleware is the guard of a handler on a UNIX socket: its peer is
+// LocalOperator(name).
+func LocalMiddleware(name string, next http.Handler) http.Handler {
+	guard := Guard{Socket: SocketLocal}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		guard.serve(w, r, LocalOperator(name), next)
+	})
+}
+
+// PrincipalHeader carries the SPIFFE ID of the client whose request a standby forwards to the
+// leader. The request is authorized and recorded as that client's. The header is ignored unless
+// the connection is authenticated as control.
+const PrincipalHeader = "Fairlead-Principal"
+
+// HTTP guards a handler that is reached by TLS.
+func (g Guard) HTTP(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.TLS == nil {
+			Refuse(w, r, errcode.New(errcode.Unauthenticated, "", "this API is served by TLS only"))
+			return
+		}
+		guard := g
+		p, err := PeerAt(*r.TLS, g.now())
+		if principal := r.Header.Get(PrincipalHeader); principal != "" && p.Who() == Who(Control) {
+			// The standby enforces revocation, because only it knows whether the client used
+			// the local socket, which is exempt.
+			p, guard.Revoked = Peer{}, nil
+			p.ID, err = ParseID(principal)
+		}
+		if err != nil {
+			Refuse(w, r, errcode.Wrap(errcode.Unauthenticated, "", err))
+			return
+		}
+		guard.serve(w, r, p, next)
+	})
+}
+
+func (g Guard) serve(w http.ResponseWriter, r *http.Request, p Peer, next http.Handler) {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	stop := g.Revoked.onRevoke(p, cancel)
+	defer stop()
+	if err := g.check(r.URL.Path, p); err != nil {
+		Refuse(w, r, err)
+		return
+	}
+	next.ServeHTTP(w, r.WithContext(ContextWithPeer(ctx, p)))
+}
+
+// Refuse answers a request with an error in the request's own protocol:
+// Connect, gRPC or plain HTTP.
+func Refuse(w http.ResponseWriter, r *http.Request, err error) {
+	writer := connect.NewErrorWriter()
+	if writer.IsSupported(r) {
+		// The peer that went away meanwhile cannot be told.
+		_ = writer.Write(w, r, errcode.ToConnect(err))
+		return
+	}
+	status := http.StatusForbidden
+	switch {
+	case errors.Is(err, errcode.Unauthenticated):
+		status = http.StatusUnauthorized
+	case errors.Is(err, errcode.NotFound):
+		status = http.StatusNotFound
+	}
+	text := err.Error()
+	if hint := errcode.HintOf(err); hint != "" {
+		text += "\n  " + hint
+	}
+	http.Error(w, text, status)
+}
+
+// Unary is a grpc.UnaryServerInterceptor.
+func (g Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	ctx, err := g.admit(ctx, info.FullMethod)
+	if err != nil {
+		return nil, errcode.ToGRPC(err)
+	}
+	return handler(ctx, req)
+}
+
+// Stream is a grpc.StreamServerInterceptor.
+func (g Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	ctx, err := g.admit(ss.Context(), info.FullMethod)
+	if err != nil {
+		return errcode.ToGRPC(err)
+	}
+	return handler(srv, &knownStream{ServerStream: ss, ctx: ctx})
+}
+
+func (g Guard) admit(ctx context.Context, procedure string) (context.Context, error) {
+	p, err := g.grpcPeer(ctx)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Unauthenticated, "", err)
+	}
+	if err := g.check(procedure, p); err != nil {
+		return nil, err
+	}
+	return ContextWithPeer(ctx, p), nil
+}
+
+func (g Guard) grpcPeer(ctx context.Context) (Peer, error) {
+	remote, ok := peer.FromContext(ctx)
+	if !ok {
+		return Peer{}, errNotShaken
+	}
+	info, ok := remote.AuthInfo.(credentials.TLSInfo)
+	if !ok {
+		return Peer{}, errNotShaken
+	}
+	return PeerAt(info.State, g.now())
+}
+
+// check gives the refusal its code: who is not known is told so, and who asks
+// for what nobody may call learns what there is.
+func (g Guard) check(procedure string, p Peer) error {
+	for _, id := range p.revocableIDs() {
+		if g.Revoked.Refused(id) {
+			const hint = "revocation is permanent: use a new name; see `fairlead identity list`"
+			return errcode.New(errcode.Forbidden, hint, "%w: %s was revoked", ErrRefused, id)
+		}
+	}
+	err := May(g.Socket, procedure, p)
+	var forbidden *ForbiddenError
+	if !errors.As(err, &forbidden) {
+		return err
+	}
+	if forbidden.Who == Nobody {
+		return errcode.Wrap(errcode.Unauthenticated, forbidden.Hint(), err)
+	}
+	if !named(procedure) {
+		return errcode.New(errcode.NotFound, allowedText(g.Socket, forbidden.Who), "there is nothing at %q", procedure)
+	}
+	return errcode.Wrap(errcode.Forbidden, forbidden.Hint(), err)
+}
+
+func (g Guard) now() time.Time {
+	if g.Now == nil {
+		return time.Now()
+	}
+	return g.Now()
+}
+
+type knownStream struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s *knownStream) Context() context.Context { return s.ctx }

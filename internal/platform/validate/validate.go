@@ -1,0 +1,205 @@
+// Package validate bounds the fields of API requests before handlers see them. It works from the
+// protobuf descriptors, so a new field is bounded by default. Handlers remain responsible for
+// authorization and for the meaning of each value.
+package validate
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"sync"
+	"unicode"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+const (
+	maxLabel      = 128  // bytes in a zone or revision
+	maxIdentifier = 512  // bytes in a string that has no other rule
+	maxText       = 4096 // bytes in diagnostic text
+	maxCSR        = 8192 // bytes in a certificate request
+	maxFeatures   = 64
+	maxElements   = 100_000 // in any other list or map
+)
+
+// A stringRule returns the value to use for a non-empty string, or rejects it.
+type stringRule func(string) (string, error)
+
+// stringRules overrides the default rule, by Message.field or by field name. Informational fields
+// are shortened instead of rejected, so that a long error message cannot disconnect a host.
+var stringRules = map[string]stringRule{
+	"zone":     require(Label),
+	"revision": require(Label),
+
+	"RegisterRequest.address": require(Address),
+	"InstanceReport.address":  require(Address),
+	"InstanceOffer.address":   require(Address),
+	"RelayState.address":      listenerAddress,
+	"poll_address":            listenerAddress,
+	"public_address":          listenerAddress,
+
+	"ReportOutcomesRequest.zone":     singleLine(maxLabel),
+	"ReportOutcomesRequest.revision": singleLine(maxLabel),
+	"library":                        singleLine(maxIdentifier),
+	"objection":                      singleLine(maxIdentifier),
+	"token":                          singleLine(maxIdentifier),
+	"assignment_token":               singleLine(maxText),
+	"detail":                         singleLine(maxText),
+	"exit_status":                    singleLine(maxText),
+	"keep_error":                     singleLine(maxText),
+	"reason":                         singleLine(maxText),
+	"refuses":                        singleLine(maxText),
+	"error":                          multiLine,
+	"last_lines":                     multiLine,
+}
+
+// checkedByHandler lists fields that this package leaves alone.
+var checkedByHandler = map[string]bool{
+	"DeployRequest.template": true, // commands and environment values are arbitrary text
+	"Subscription.service":   true, // one bad name must not end the client's other subscriptions
+	"SubscriptionEdit.drop":  true,
+}
+
+func require(check func(string) error) stringRule {
+	return func(s string) (string, error) { return s, check(s) }
+}
+
+// listenerAddress ignores case, because the default is the machine's host name.
+func listenerAddress(s string) (string, error) { return require(Address)(strings.ToLower(s)) }
+
+func multiLine(s string) (string, error) { return truncate(s, maxText), nil }
+
+func singleLine(limit int) stringRule {
+	return func(s string) (string, error) {
+		return strings.Map(func(r rune) rune {
+			if unprintable(r) {
+				return ' '
+			}
+			return r
+		}, truncate(s, limit)), nil
+	}
+}
+
+func truncate(s string, limit int) string {
+	if len(s) <= limit {
+		return s
+	}
+	return strings.Clone(strings.ToValidUTF8(s[:limit], "")) // do not retain the original
+}
+
+func unprintable(r rune) bool { return !unicode.IsPrint(r) }
+
+// Request returns a fault.Invalid error if a field of the protobuf message is out of bounds. It
+// modifies the message: it shortens informational fields and discards unknown ones.
+func Request(message any) error {
+	m, ok := message.(proto.Message)
+	if !ok {
+		return fmt.Errorf("cannot validate %T: not a protobuf message", message)
+	}
+	if err := checkMessage(m.ProtoReflect()); err != nil {
+		return errcode.New(errcode.Invalid, "", "invalid request: %w", err)
+	}
+	return nil
+}
+
+func checkMessage(m protoreflect.Message) error {
+	if len(m.GetUnknown()) > 0 {
+		m.SetUnknown(nil)
+	}
+	for _, f := range fieldsOf(m.Descriptor()) {
+		if !m.Has(f.desc) {
+			continue
+		}
+		if err := f.check(m); err != nil {
+			return fmt.Errorf("%s: %w", f.desc.Name(), err)
+		}
+	}
+	return nil
+}
+
+// field is a variable-size field and its limits.
+type field struct {
+	desc        protoreflect.FieldDescriptor
+	rule        stringRule
+	maxElements int
+}
+
+var fieldCache sync.Map // message descriptor to []field
+
+func fieldsOf(message protoreflect.MessageDescriptor) []field {
+	if cached, ok := fieldCache.Load(message); ok {
+		return cached.([]field)
+	}
+	var fields []field
+	for i := range message.Fields().Len() {
+		desc := message.Fields().Get(i)
+		name := string(desc.Name())
+		qualified := string(message.Name()) + "." + name
+		variable := desc.IsList() || desc.Message() != nil || desc.Kind() == protoreflect.StringKind
+		if checkedByHandler[qualified] || !variable && name != "csr_pem" {
+			continue
+		}
+		f := field{desc, require(Identifier), maxElements}
+		for _, key := range []string{name, qualified} {
+			if rule := stringRules[key]; rule != nil {
+				f.rule = rule
+			}
+		}
+		if name == "features" {
+			f.maxElements = maxFeatures
+		}
+		fields = append(fields, f)
+	}
+	fieldCache.Store(message, fields)
+	return fields
+}
+
+func (f field) check(m protoreflect.Message) (err error) {
+	value := m.Get(f.desc)
+	switch {
+	case f.desc.IsList() && value.List().Len() > f.maxElements,
+		f.desc.IsMap() && value.Map().Len() > f.maxElements:
+		return fmt.Errorf("more than %d elements", f.maxElements)
+	case f.desc.IsList():
+		list := value.List()
+		for i := 0; i < list.Len() && err == nil; i++ {
+			err = f.checkValue(f.desc.Kind(), list.Get(i), func(v protoreflect.Value) { list.Set(i, v) })
+		}
+		return err
+	case f.desc.IsMap():
+		return f.checkMap(value.Map())
+	default:
+		return f.checkValue(f.desc.Kind(), value, func(v protoreflect.Value) { m.Set(f.desc, v) })
+	}
+}
+
+func (f field) checkMap(entries protoreflect.Map) error {
+	for key, value := range entries.Range {
+		set := func(v protoreflect.Value) { entries.Set(key, v) }
+		err := cmp.Or(Identifier(key.String()), f.checkValue(f.desc.MapValue().Kind(), value, set))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f field) checkValue(kind protoreflect.Kind, v protoreflect.Value, set func(protoreflect.Value)) error {
+	switch kind {
+	case protoreflect.MessageKind:
+		return checkMessage(v.Message())
+	case protoreflect.BytesKind:
+		return checkLength(len(v.Bytes()), maxCSR)
+	case protoreflect.StringKind:
+		s, err := f.rule(v.String())
+		if s != v.String() {
+			set(protoreflect.ValueOfString(s))
+		}
+		return err
+	default:
+		return nil
+	}
+}

@@ -1,0 +1,72 @@
+package validate
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+func TestAddress_AcceptsOnlyCanonicalSpelling(t *testing.T) {
+	for _, s := range []string{"10.0.0.1:80", "[::1]:65535", "[::]:80", "db-1.example:5432", "3f2a:80"} {
+		if err := Address(s); err != nil {
+			t.Error(err)
+		}
+	}
+	for _, s := range []string{
+		"", "a", ":80", "a:0", "a:080", "a:+80", "a:65536", "A:80", "a.:80", "[a]:80", "u@a:80",
+		"010.0.0.1:80", "127.1:80", "2130706433:80", "0x7f000001:80", "a\n:80",
+		"[0:0::1]:80", "[::ffff:10.0.0.1]:80", "[::1%lo]:80", strings.Repeat("a.", 200) + "a:80",
+	} {
+		if Address(s) == nil {
+			t.Errorf("%q was accepted", s)
+		}
+	}
+}
+
+func TestRequest_RejectsFieldsOutOfBounds(t *testing.T) {
+	long := strings.Repeat("x", 10_000)
+	for name, m := range map[string]proto.Message{
+		"nested":       &pb.HostReport{Instances: []*pb.InstanceReport{{}, {Id: long}}},
+		"list element": &pb.HostReport{Gone: []string{"\x1b[2J", "ok"}},
+		"list length":  &pb.SubscribeHello{Features: make([]string, maxFeatures+1)},
+		"map key":      &pb.SetTrafficRequest{Tags: map[string]string{long: "a"}},
+		"map value":    &pb.SetTrafficRequest{Tags: map[string]string{"a": long}},
+		"bytes":        &pb.RenewRequest{CsrPem: []byte(long)},
+	} {
+		if err := Request(m); !errors.Is(err, errcode.Invalid) || len(err.Error()) > 200 {
+			t.Errorf("%s: %.200v", name, err)
+		}
+	}
+}
+
+func TestRequest_ShortensDiagnostics(t *testing.T) {
+	got := &pb.InstanceReport{Detail: "a\nb", LastLines: []string{strings.Repeat("€", maxText)}}
+	want := &pb.InstanceReport{Detail: "a b", LastLines: []string{strings.Repeat("€", maxText/3)}}
+	if err := Request(got); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %.100v, %v", got, err)
+	}
+}
+
+func TestRequest_AllowsArbitraryCommands(t *testing.T) {
+	template := &pb.Template{Command: []string{strings.Repeat("echo\n", 1000)}}
+	if err := Request(&pb.DeployRequest{Template: template}); err != nil {
+		t.Error(err)
+	}
+}
+
+func BenchmarkRequest_1000Outcomes(b *testing.B) {
+	m := &pb.ReportOutcomesRequest{}
+	for range 1000 {
+		m.Rows = append(m.Rows, &pb.OutcomeRow{Instance: "01ARZ3NDEKTSV4RRFFQ69G5FAV", Ok: 1})
+	}
+	for b.Loop() {
+		if err := Request(m); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

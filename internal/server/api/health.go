@@ -1,0 +1,100 @@
+package api
+
+import (
+	"context"
+	"fmt"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// deployedHealth returns the health of a service that runs on hosts.
+func (a *API) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, w *service.World) service.Health {
+	if !a.Leader.Leading() {
+		return service.Health{}
+	}
+	all, _ := a.standings(c.Service)
+	verdicts := make(map[string]service.InstanceHealth, len(all))
+	for _, s := range all {
+		verdicts[s.ID] = instanceHealth(s)
+	}
+	h := service.DeployedHealth(c, revisions, w, verdicts)
+	h.Restoring = routes.Withheld
+	return h
+}
+
+// registeredHealth returns the health of a leased or external service.
+func (a *API) registeredHealth(name string) service.Health {
+	all, observing := a.standings(name)
+	h := service.Health{Observed: observing}
+	for _, s := range all {
+		if !s.Gone && !s.Terminating {
+			h.Add(instanceHealth(s))
+		}
+	}
+	return h
+}
+
+// snapshotHealth returns the health of a service of any source.
+func (a *API) snapshotHealth(s *service.Snapshot, w *service.World) service.Health {
+	if s.Empty() {
+		return a.registeredHealth(s.Service)
+	}
+	revisions := make([]service.Revision, len(s.Revisions))
+	for i, r := range s.Revisions {
+		revisions[i] = r.Value
+	}
+	return a.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, w)
+}
+
+func instanceHealth(s engine.Standing) service.InstanceHealth {
+	switch {
+	case s.Verdict == view.Ineligible:
+		return service.InstanceUnhealthy
+	case s.Rule == eligibility.Starting:
+		return service.InstancePending
+	}
+	return service.InstanceHealthy
+}
+
+// currentWorld returns the stored hosts and gateways with their latest reports.
+func (a *API) currentWorld(ctx context.Context) (*service.World, error) {
+	gateways, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
+	if err != nil {
+		return nil, err
+	}
+	hosts, _, err := list[service.Host](ctx, a.Store, service.KindHost, nil)
+	if err != nil {
+		return nil, err
+	}
+	return a.world(hosts, gateways, 0), nil
+}
+
+// healthAlerts derives a service's alerts from its health, so they last as long as their cause.
+func healthAlerts(h service.Health) []string {
+	if h.Unreachable == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf(
+		"host unreachable: %d of %d instances are unsupervised. Run `fairlead hosts`.",
+		h.Unreachable, h.Desired())}
+}
+
+var healthStates = map[service.HealthState]fairleadv1.HealthState{
+	service.HealthUnknown:  fairleadv1.HealthState_HEALTH_STATE_UNKNOWN,
+	service.HealthReady:    fairleadv1.HealthState_HEALTH_STATE_READY,
+	service.HealthDegraded: fairleadv1.HealthState_HEALTH_STATE_DEGRADED,
+	service.HealthDown:     fairleadv1.HealthState_HEALTH_STATE_DOWN,
+}
+
+func healthTo(h service.Health) *fairleadv1.ServiceHealth {
+	state, reason := h.State()
+	return &fairleadv1.ServiceHealth{
+		State: healthStates[state], ReasonCode: string(reason), Desired: int32(h.Desired()),
+		Healthy: int32(h.Healthy), Unhealthy: int32(h.Unhealthy), Pending: int32(h.Pending),
+		Unreachable: int32(h.Unreachable), UnreachableHosts: h.UnreachableHosts,
+	}
+}

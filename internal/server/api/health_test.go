@@ -1,0 +1,127 @@
+package api
+
+import (
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestHealth_AllCommandsAgree(t *testing.T) {
+	const (
+		unknown  = fairleadv1.HealthState_HEALTH_STATE_UNKNOWN
+		ready    = fairleadv1.HealthState_HEALTH_STATE_READY
+		degraded = fairleadv1.HealthState_HEALTH_STATE_DEGRADED
+		down     = fairleadv1.HealthState_HEALTH_STATE_DOWN
+	)
+	kill := func(w *world) { w.hosts[0] = runs(false, time.Second, "a", "b") }
+	for name, tc := range map[string]struct {
+		change  func(*world)
+		state   fairleadv1.HealthState
+		reason  service.HealthReason
+		healthy int32
+	}{
+		"healthy": {func(*world) {}, ready, "", 2},
+		"failed rollout": {func(w *world) {
+			w.put(service.KindSaga, "hello.s1", record(1, saga.Failed))
+			w.put(service.KindRevision, "hello-00002", service.Revision{
+				Name: "hello-00002", Service: "hello", Slots: []service.Slot{{ID: "c", Host: "h1"}},
+			})
+		}, ready, "", 2},
+		"host killed":       {kill, unknown, service.ReasonHostUnreachable, 0},
+		"host frozen":       {func(w *world) { w.hosts[0].Silent = time.Minute }, unknown, service.ReasonHostUnreachable, 0},
+		"control restarted": {func(w *world) { w.hosts = nil }, unknown, service.ReasonHostUnreachable, 0},
+		"machine lost": {func(w *world) {
+			kill(w)
+			w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
+				standingOf("i-a", view.Ineligible, eligibility.FailingProbes, 0),
+				standingOf("i-b", view.Ineligible, eligibility.FailingProbes, 0),
+			}}
+		}, down, service.ReasonHostUnreachable, 0},
+		"host retired": {func(w *world) {
+			kill(w)
+			w.put(service.KindHost, "h1", service.Host{Name: "h1", Retired: true})
+		}, down, service.ReasonInstancesNotRunning, 0},
+		"host revoked": {func(w *world) {
+			w.put(service.KindHost, "h1", service.Host{Name: "h1"})
+			w.api.Refusals = &identity.Refusals{}
+			if err := w.api.Refusals.Add([]string{"host/h1"}); err != nil {
+				t.Error(err)
+			}
+		}, down, service.ReasonHostRevoked, 0},
+		"restored routes withheld": {func(w *world) {
+			w.hosts[0].Instances = nil
+			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})
+		}, unknown, service.ReasonRestoring, 0},
+		"one exited": {func(w *world) {
+			w.hosts[0].Instances[0].State = service.InstanceExited
+		}, degraded, service.ReasonInstancesNotRunning, 1},
+		"one ineligible": {func(w *world) {
+			w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
+				standingOf("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
+			}}
+		}, degraded, service.ReasonInstancesUnhealthy, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachStore(t, func(t *testing.T, w *world) {
+				w.serves()
+				w.put(service.KindRevision, "hello-00001", service.Revision{
+					Name: "hello-00001", Service: "hello", State: service.RevisionServing,
+					Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
+				})
+				w.hosts = []service.HostState{runs(true, 0, "a", "b")}
+				otherAlerts := len(w.status().GetAlarms())
+				tc.change(w)
+
+				status := w.status()
+				h := status.GetHealth()
+				if h.GetState() != tc.state || h.GetReasonCode() != string(tc.reason) ||
+					h.GetHealthy() != tc.healthy || h.GetDesired() != 2 {
+					t.Errorf("health = %v, want %v %s %d/2", h, tc.state, tc.reason, tc.healthy)
+				}
+				if (len(status.GetAlarms()) > otherAlerts) != (tc.reason == service.ReasonHostUnreachable) {
+					t.Errorf("alerts = %q", status.GetAlarms())
+				}
+				explained, err := w.services.ExplainService(w.ctx,
+					connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))
+				if err != nil {
+					t.Fatal(err)
+				}
+				listed, err := w.services.ListInstances(w.ctx,
+					connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
+				if err != nil {
+					t.Fatal(err)
+				}
+				for command, got := range map[string]*fairleadv1.ServiceHealth{
+					"get": w.summary().Health, "explain": explained.Msg.Health, "instances": listed.Msg.Health,
+				} {
+					if !proto.Equal(got, h) {
+						t.Errorf("%s reports %v, but status reports %v", command, got, h)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *world) {
+		w.put(service.KindInstance, "i1", leased("i1", "hello"))
+		w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
+			standingOf("i1", view.Eligible, eligibility.Serving, view.FullWeight),
+			standingOf("i2", view.Ineligible, eligibility.LeaseEnded, view.FullWeight),
+		}}
+		if h := w.summary().GetHealth(); h.GetHealthy() != 1 || h.GetUnhealthy() != 1 {
+			t.Errorf("health = %v, want one healthy and one unhealthy instance", h)
+		}
+	})
+}

@@ -1,0 +1,162 @@
+package hostrpc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net"
+	"slices"
+
+	"google.golang.org/grpc/peer"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// Signer issues and verifies assignment tokens.
+type Signer interface {
+	SignAssignment(payload []byte) (string, error)
+	VerifyAssignment(token string) ([]byte, error)
+}
+
+// Bounds on what is kept of a host's rejected reports.
+const (
+	maxRejected      = 256
+	maxRejectedBytes = 512
+)
+
+// connectsFrom reports whether the peer's connection has the given source IP address.
+func connectsFrom(ctx context.Context, ip string) bool {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return false
+	}
+	source, _, err := net.SplitHostPort(p.Addr.String())
+	return err == nil && source == ip
+}
+
+func (s *Server) assignmentToken(host string, a service.Assignment) (string, error) {
+	if s.cfg.Signer == nil {
+		return "", nil
+	}
+	c := s.connOf(host)
+	if c == nil {
+		return "", errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, ErrAbsent)
+	}
+	payload, err := json.Marshal(service.Placement{
+		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.Minted, Slot: a.Slot,
+	})
+	if err != nil {
+		return "", err
+	}
+	return s.cfg.Signer.SignAssignment(payload)
+}
+
+// verifyReport returns one result for each reported instance. It checks signatures, so it must not
+// run under the server's lock.
+func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
+	errs := make([]error, len(r.GetInstances()))
+	if s.cfg.Signer == nil {
+		return errs
+	}
+	if r.GetFull() || len(r.GetGone()) > 0 {
+		clear(c.verified)
+	}
+	for i, in := range r.GetInstances() {
+		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceOf(in, service.Host{Name: c.name}))
+	}
+	return errs
+}
+
+func (s *Server) cachingVerifier(c *conn) service.TokenVerifier {
+	return func(token string) ([]byte, error) {
+		if payload, ok := c.verified[token]; ok {
+			return payload, nil
+		}
+		payload, err := s.cfg.Signer.VerifyAssignment(token)
+		if err == nil {
+			c.verified[token] = payload
+		}
+		return payload, err
+	}
+}
+
+// acceptLocked reports whether an instance may enter the host's state, given the result of its
+// verification. Rejected instances are kept apart so that the controller can stop them.
+func (s *Server) acceptLocked(a *attached, in service.Instance, err error) bool {
+	if err == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
+		err = errors.New("the slot has too many instances")
+	}
+	first := len(a.rejected) == 0
+	a.dropRejected(in.ID)
+	if err == nil {
+		return true
+	}
+	if s.cfg.Rejected != nil {
+		s.cfg.Rejected(in.Host)
+	}
+	size := len(in.ID) + len(in.Service) + len(in.Revision) + len(in.Minted) + len(in.Slot)
+	if len(a.rejected) < maxRejected && size <= maxRejectedBytes {
+		a.rejected = append(a.rejected, service.Instance{
+			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, Minted: in.Minted, Slot: in.Slot,
+		})
+		if first {
+			s.log.Warn("instance report rejected", "host", in.Host, "slot", in.Slot, "error", err)
+		}
+	}
+	return false
+}
+
+func (a *attached) dropRejected(id string) {
+	a.rejected = slices.DeleteFunc(a.rejected, func(i service.Instance) bool { return i.ID == id })
+}
+
+func (a *attached) slotIsFull(in service.Instance) bool {
+	others := 0
+	for id, t := range a.instances {
+		if id != in.ID && t.Slot == in.Slot && t.State != service.InstanceExited {
+			others++
+		}
+	}
+	return in.State != service.InstanceExited && others >= service.MaxProcessesPerSlot
+}
+
+// logFilter removes from one SendLog stream what its host may not claim about the service.
+type logFilter struct {
+	server   *Server
+	host     string
+	verified service.Placement
+	instance string // to which verified applies
+}
+
+func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
+	signer := f.server.cfg.Signer
+	if signer == nil {
+		return
+	}
+	if m.GetError() != "" && !f.server.runs(f.host, name) {
+		m.Error = "" // an error ends the request for all hosts
+	}
+	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
+		if l.GetInstance() != f.instance {
+			f.instance = l.GetInstance()
+			// On error the placement is empty and matches no service.
+			f.verified, _ = service.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
+		}
+		return f.verified.Service != name || f.verified.Revision != l.GetRevision()
+	})
+}
+
+func (s *Server) runs(host, name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a := s.hosts[host]; a != nil {
+		for _, t := range a.instances {
+			if t.Service == name {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,35 @@
+package hostrpc
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// Snapshots lists a server's hosts without copying the instances of unchanged hosts.
+type Snapshots struct{ server *Server }
+
+type snapshot struct {
+	instances []service.Instance
+	ended     []string
+}
+
+// Snapshots returns a host lister for callers that poll often and do not need LiveFor.
+func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
+
+// States is like [Server.States], but returns the same Instances and Ended slices until the host's
+// next report. Callers must not modify them, and LiveFor does not advance.
+func (s Snapshots) States() []service.HostState {
+	return s.server.list(func(a *attached, now time.Time) service.HostState {
+		if a.snapshot == nil {
+			st := a.state(now)
+			a.snapshot = &snapshot{st.Instances, st.Ended}
+		}
+		st := a.summary(now)
+		st.Instances, st.Ended = a.snapshot.instances, a.snapshot.ended
+		return st
+	})
+}
+
+// Changed is [Server.Changed].
+func (s Snapshots) Changed() <-chan struct{} { return s.server.Changed() }
