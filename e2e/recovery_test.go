@@ -15,7 +15,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -187,7 +187,7 @@ func padHistory(p *plant, name string, n int) {
 	var a store.Apply
 	a.ID = ulid.Make().String()
 	for i := range n {
-		key := store.Key{Kind: service.KindEvent, Name: name + "." + ulid.Make().String()}
+		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
 		a.Writes = append(a.Writes, store.Write{Key: key, Body: fmt.Appendf(nil, `{"service":%q,"kind":"step","text":"event %d"}`, name, i)})
 	}
 	p.edit(func(s store.Store) error {

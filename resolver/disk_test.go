@@ -15,17 +15,18 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.uber.org/goleak"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func someHeld(t testing.TB, counter uint64) *view.Held {
+func someHeld(t testing.TB, counter uint64) *routetable.Held {
 	t.Helper()
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
-	table := view.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, []view.Route{
+	table := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, []routetable.Route{
 		{Service: "a", Sequence: counter, Hosts: []string{"a.localhost"}},
 		{Service: "b", Sequence: 1, Deleted: true},
 	})
-	h, _, err := (*view.Held)(nil).Take(table.Whole(), view.Rules{})
+	h, _, err := (*routetable.Held)(nil).Take(table.Whole(), routetable.Rules{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,25 +35,25 @@ func someHeld(t testing.TB, counter uint64) *view.Held {
 
 // The file of a table, as these tests use it.
 
-func encode(s view.Snapshot) ([]byte, error)    { return tableFile.encode(s) }
-func frame(body []byte) []byte                  { return tableFile.frame(body) }
-func replace(path string, content []byte) error { return tableFile.replace(path, content) }
-func decode(b []byte) (view.Snapshot, error) {
-	var s view.Snapshot
+func encode(s routetable.Snapshot) ([]byte, error) { return tableFile.encode(s) }
+func frame(body []byte) []byte                     { return tableFile.frame(body) }
+func replace(path string, content []byte) error    { return tableFile.replace(path, content) }
+func decode(b []byte) (routetable.Snapshot, error) {
+	var s routetable.Snapshot
 	err := tableFile.decode(b, &s)
 	return s, err
 }
 
 func load(path string) (got struct {
 	loaded
-	snapshot view.Snapshot
+	snapshot routetable.Snapshot
 },
 ) {
 	got.loaded = tableFile.load(path, &got.snapshot)
 	return got
 }
 
-func content(t testing.TB, h *view.Held) []byte {
+func content(t testing.TB, h *routetable.Held) []byte {
 	t.Helper()
 	b, err := encode(h.Snapshot())
 	if err != nil {
@@ -188,11 +189,11 @@ func TestMain(m *testing.M) {
 func write(path string, count uint64) {
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 	for i := uint64(1); i <= count; i++ {
-		routes := make([]view.Route, 200)
+		routes := make([]routetable.Route, 200)
 		for j := range routes {
-			routes[j] = view.Route{Service: string(rune('a'+j%26)) + strings.Repeat("x", j), Sequence: i}
+			routes[j] = routetable.Route{Service: string(rune('a'+j%26)) + strings.Repeat("x", j), Sequence: i}
 		}
-		h, _, err := (*view.Held)(nil).Take(view.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: i}, e, routes).Whole(), view.Rules{})
+		h, _, err := (*routetable.Held)(nil).Take(routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: i}, e, routes).Whole(), routetable.Rules{})
 		if err != nil {
 			panic(err)
 		}
@@ -243,7 +244,7 @@ func FuzzFile(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := encode(view.Restore(s, view.Route.Check).Snapshot())
+		again, err := encode(routetable.Restore(s, routetable.Route.Check).Snapshot())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -261,8 +262,8 @@ func FuzzContent(f *testing.F) {
 		if err != nil {
 			return
 		}
-		h := view.Restore(s, view.Route.Check)
-		back := view.Restore(h.Snapshot(), view.Route.Check)
+		h := routetable.Restore(s, routetable.Route.Check)
+		back := routetable.Restore(h.Snapshot(), routetable.Route.Check)
 		if diff := cmp.Diff(h.Serving().Routes(), back.Serving().Routes()); diff != "" {
 			t.Fatalf("served otherwise after it was kept:\n%s", diff)
 		}

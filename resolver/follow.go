@@ -11,6 +11,8 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/status"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -155,8 +157,8 @@ func (h *Holder) left(ctx context.Context, address string, err error) {
 		h.askFull = true
 	}
 	for _, rule := range []error{
-		view.ErrBase, view.ErrDigest, view.ErrMalformed, view.ErrOlderEpoch, view.ErrLeft,
-		view.ErrOlderVersion, view.ErrRivalEpoch, view.ErrUnauthenticated,
+		view.ErrBase, view.ErrDigest, view.ErrMalformed, fence.ErrOlderEpoch, fence.ErrLeft,
+		fence.ErrOlderVersion, fence.ErrRivalEpoch, fence.ErrUnauthenticated,
 	} {
 		if errors.Is(err, rule) {
 			h.noteLocked(fmt.Sprintf("control %s: %v", address, err))
@@ -165,7 +167,7 @@ func (h *Holder) left(ctx context.Context, address string, err error) {
 }
 
 // heed checks the epoch of a control that welcomes this follower.
-func (h *Holder) heed(ctx context.Context, e view.Epoch, rules view.Rules) error {
+func (h *Holder) heed(ctx context.Context, e view.Epoch, rules routetable.Rules) error {
 	h.mu.Lock()
 	before := h.held
 	next, taken, err := before.Heed(e, rules)
@@ -188,7 +190,7 @@ func (h *Holder) heed(ctx context.Context, e view.Epoch, rules view.Rules) error
 }
 
 // take puts a delta into force.
-func (h *Holder) take(d view.Delta, rules view.Rules) error {
+func (h *Holder) take(d routetable.Delta, rules routetable.Rules) error {
 	h.mu.Lock()
 	next, taken, err := h.held.Take(d, rules)
 	if err != nil {
@@ -203,7 +205,7 @@ func (h *Holder) take(d view.Delta, rules view.Rules) error {
 }
 
 // report says what a person should know; the lock is held.
-func (h *Holder) report(taken view.Taken, e view.Epoch) {
+func (h *Holder) report(taken routetable.Taken, e view.Epoch) {
 	if taken.Foreign {
 		h.noteLocked(fmt.Sprintf("another incarnation of the plane is followed: %s", e))
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -56,16 +57,16 @@ func said(f *testing.F, messages ...*pb.FollowResponse) []byte {
 // empties it, or makes its versions fall.
 func FuzzWhatAControlSays(f *testing.F) {
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
-	next := func(counter uint64, routes ...view.Route) *view.Table {
-		return view.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, routes)
+	next := func(counter uint64, routes ...routetable.Route) *routetable.Table {
+		return routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, routes)
 	}
 	welcome := &pb.FollowResponse{Message: &pb.FollowResponse_Welcome{Welcome: &pb.FollowWelcome{Epoch: wire.EpochProto(e)}}}
-	routes := func(d view.Delta) *pb.FollowResponse {
+	routes := func(d routetable.Delta) *pb.FollowResponse {
 		return &pb.FollowResponse{Message: &pb.FollowResponse_Routes{Routes: wire.DeltaProto(d)}}
 	}
 	held := someHeld(f, 7)
 	f.Add(said(f, welcome, routes(next(8).Whole())), true)
-	f.Add(said(f, welcome, routes(next(9, view.Route{Service: "a", Sequence: 9, Hosts: []string{"A"}}).DeltaFrom(held.Told()))), true)
+	f.Add(said(f, welcome, routes(next(9, routetable.Route{Service: "a", Sequence: 9, Hosts: []string{"A"}}).DeltaFrom(held.Told()))), true)
 	f.Add(said(f, welcome, welcome), false)
 	f.Add(said(f, routes(next(8).Whole())), false)
 	f.Add(said(f, &pb.FollowResponse{Message: &pb.FollowResponse_Refusal{Refusal: &pb.FollowRefusal{Leader: "x"}}}), false)

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -26,16 +27,16 @@ const patience = 20 * time.Second
 
 var leader = view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 
-func table(e view.Epoch, counter uint64, revisions ...string) *view.Table {
-	var routes []view.Route
+func table(e view.Epoch, counter uint64, revisions ...string) *routetable.Table {
+	var routes []routetable.Route
 	for _, r := range revisions {
 		service := r[:1]
-		routes = append(routes, view.Route{
+		routes = append(routes, routetable.Route{
 			Service: service, Sequence: counter, Hosts: []string{service + ".localhost"},
-			Splits: []view.Split{{Revision: r, Percent: 100, Group: r, Allowed: []string{r}}},
+			Splits: []routetable.Split{{Revision: r, Percent: 100, Group: r, Allowed: []string{r}}},
 		})
 	}
-	return view.NewTable(view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}, e, routes)
+	return routetable.NewTable(view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}, e, routes)
 }
 
 // control is a stream's server on loopback; its address outlives it.
@@ -48,7 +49,7 @@ type control struct {
 }
 
 // serve runs a control; address may be empty, or that of one that was stopped.
-func serve(t *testing.T, address string, admit func(service.GatewayState) (view.Epoch, error)) *control {
+func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.Epoch, error)) *control {
 	t.Helper()
 	if address == "" {
 		address = porttest.Free(t) // who comes back does so at its address
@@ -59,7 +60,7 @@ func serve(t *testing.T, address string, admit func(service.GatewayState) (view.
 	}
 	c := &control{address: l.Addr().String()}
 	c.Server = routestream.New(routestream.Config{
-		Admit: func(_ context.Context, g service.GatewayState) (view.Epoch, error) {
+		Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
 			c.last.Store(g)
 			c.hellos.Add(1)
 			return admit(g)
@@ -84,7 +85,7 @@ func serve(t *testing.T, address string, admit func(service.GatewayState) (view.
 	return c
 }
 
-func admitAll(service.GatewayState) (view.Epoch, error) { return leader, nil }
+func admitAll(routing.GatewayState) (view.Epoch, error) { return leader, nil }
 
 func nameOf(ctx context.Context) (string, error) {
 	md, _ := metadata.FromIncomingContext(ctx)
@@ -164,7 +165,7 @@ func kept(v view.Version) func(resolver.HolderStatus) bool {
 	return func(s resolver.HolderStatus) bool { return s.Version == v && s.Keeps == v }
 }
 
-func revision(t *view.Table, service string) string {
+func revision(t *routetable.Table, service string) string {
 	r, ok := t.Route(service)
 	if !ok || len(r.Splits) == 0 {
 		return ""
@@ -173,7 +174,7 @@ func revision(t *view.Table, service string) string {
 }
 
 // seed leaves the table a-1 of counter 1 on disk, as a holder keeps it.
-func seed(t *testing.T, path string) *view.Table {
+func seed(t *testing.T, path string) *routetable.Table {
 	t.Helper()
 	one := table(leader, 1, "a-1", "b-1")
 	c := serve(t, "", admitAll)

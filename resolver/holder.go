@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // HolderConfig says what to hold, where, and from whom. Name, Path and at
@@ -45,11 +45,11 @@ type HolderConfig struct {
 	// service: told with each beat.
 	Waiting func() map[string]int
 	// Refuse says why an entry cannot be served; nil means view.Route.Check.
-	Refuse func(view.Route) error
+	Refuse func(routetable.Route) error
 	// OnApply, when set, is called with every table that comes into force, the
 	// one from disk included, by one goroutine at a time. What it has not
 	// returned from is not acknowledged.
-	OnApply func(*view.Table)
+	OnApply func(*routetable.Table)
 	// Authenticated says whether the control at the other end proved that it
 	// is of the plane; nil asks that the transport is private and has integrity.
 	Authenticated func(*peer.Peer) bool
@@ -62,27 +62,27 @@ type HolderConfig struct {
 // Holder holds the route table: in memory, on disk, and up to date.
 type Holder struct {
 	cfg      HolderConfig
-	table    atomic.Pointer[view.Table]
+	table    atomic.Pointer[routetable.Table]
 	dirty    chan struct{} // something is to be kept
 	ack      chan struct{} // something is to be acknowledged
 	goodbyes chan *goodbye
 	running  atomic.Bool
 
 	mu        sync.Mutex
-	held      *view.Held
-	applied   *view.Held // OnApply returned from it
-	kept      *view.Held // on disk
+	held      *routetable.Held
+	applied   *routetable.Held // OnApply returned from it
+	kept      *routetable.Held // on disk
 	keepErr   error
 	writes    int           // files written whole
 	attempted chan struct{} // closed when the next write has ended
 	changed   chan struct{}
-	hooks     []*func(*view.Table) // of OnChange
-	askFull   bool                 // what is held fits no delta
-	show      string               // incarnation whose epoch hello shows; empty means the last heard
-	connected string               // the control that is followed; empty means none
+	hooks     []*func(*routetable.Table) // of OnChange
+	askFull   bool                       // what is held fits no delta
+	show      string                     // incarnation whose epoch hello shows; empty means the last heard
+	connected string                     // the control that is followed; empty means none
 	heard     time.Time
 	away      logthrottle.Outage
-	fromDisk  *view.Table // told by the file, not by a control
+	fromDisk  *routetable.Table // told by the file, not by a control
 	notes     []string
 }
 
@@ -100,13 +100,13 @@ func OpenHolder(cfg HolderConfig) (*Holder, error) {
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
 		h.noteLocked("cannot make the folder of the table: " + err.Error())
 	}
-	var snapshot view.Snapshot
+	var snapshot routetable.Snapshot
 	loaded := tableFile.load(cfg.Path, &snapshot)
 	for _, n := range loaded.notes {
 		h.noteLocked(n)
 	}
 	if loaded.found {
-		h.held = view.Restore(snapshot, cfg.Refuse)
+		h.held = routetable.Restore(snapshot, cfg.Refuse)
 		h.kept, h.heard, h.fromDisk = h.held, loaded.written, h.held.Told()
 		h.table.Store(h.held.Serving())
 	}
@@ -118,7 +118,7 @@ func (c *HolderConfig) fill() {
 		c.Session = rand.Text()
 	}
 	if c.Refuse == nil {
-		c.Refuse = view.Route.Check
+		c.Refuse = routetable.Route.Check
 	}
 	if c.Authenticated == nil {
 		c.Authenticated = private
@@ -141,7 +141,7 @@ func private(p *peer.Peer) bool {
 }
 
 // Table is the table in force; nil when none was ever held. It never waits.
-func (h *Holder) Table() *view.Table { return h.table.Load() }
+func (h *Holder) Table() *routetable.Table { return h.table.Load() }
 
 // Changed is closed at the next change of Table or of Status, ages apart.
 func (h *Holder) Changed() <-chan struct{} {
@@ -166,7 +166,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	return nil
 }
 
-func (h *Holder) snapshot() *view.Held {
+func (h *Holder) snapshot() *routetable.Held {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.held
@@ -175,7 +175,7 @@ func (h *Holder) snapshot() *view.Held {
 // OnChange has f called with each later table, in order, one at a time, before
 // it is acknowledged as served. cancel ends the calls, but for one under way.
 // Run begins by calling it with the table from disk, if it was registered by then.
-func (h *Holder) OnChange(f func(*view.Table)) (cancel func()) {
+func (h *Holder) OnChange(f func(*routetable.Table)) (cancel func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	hook := &f
@@ -183,13 +183,13 @@ func (h *Holder) OnChange(f func(*view.Table)) (cancel func()) {
 	return func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.hooks = slices.DeleteFunc(slices.Clone(h.hooks), func(other *func(*view.Table)) bool { return other == hook })
+		h.hooks = slices.DeleteFunc(slices.Clone(h.hooks), func(other *func(*routetable.Table)) bool { return other == hook })
 	}
 }
 
 // apply puts a held state into force: in memory first, so that whoever begins
 // to listen meanwhile reads it; then those who listen; then it is acknowledged.
-func (h *Holder) apply(held *view.Held) {
+func (h *Holder) apply(held *routetable.Held) {
 	t := held.Serving()
 	h.table.Store(t)
 	h.mu.Lock()

@@ -13,7 +13,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -47,12 +48,12 @@ func TestTheTableFromDiskIsAppliedBeforeAControlIsDialled(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	var applied []string
-	c := serve(t, "", func(service.GatewayState) (view.Epoch, error) {
+	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) {
 		return leader, nil
 	})
 	c.Offer(table(leader, 2, "a-2"))
 	cfg := config(path, c.address)
-	cfg.OnApply = func(t *view.Table) { applied = append(applied, revision(t, "a")) }
+	cfg.OnApply = func(t *routetable.Table) { applied = append(applied, revision(t, "a")) }
 	h := open(t, cfg)
 	stop := run(t, h)
 	until(t, h, "the newer table is kept", kept(table(leader, 2).Version))
@@ -60,7 +61,7 @@ func TestTheTableFromDiskIsAppliedBeforeAControlIsDialled(t *testing.T) {
 	if strings.Join(applied, " ") != "a-1 a-2" {
 		t.Errorf("applied %v", applied)
 	}
-	if g := c.last.Load().(service.GatewayState); g.Serves.Counter != 1 || g.Keeps.Counter != 1 || g.Epoch != leader {
+	if g := c.last.Load().(routing.GatewayState); g.Serves.Counter != 1 || g.Keeps.Counter != 1 || g.Epoch != leader {
 		t.Errorf("said of itself: %+v", g)
 	}
 }
@@ -69,7 +70,7 @@ func TestServesIsAcknowledgedOnlyAfterOnApplyReturned(t *testing.T) {
 	c := serve(t, "", admitAll)
 	entered, release := make(chan struct{}), make(chan struct{})
 	cfg := config(file(t), c.address)
-	cfg.OnApply = func(*view.Table) {
+	cfg.OnApply = func(*routetable.Table) {
 		close(entered)
 		<-release
 	}
@@ -82,7 +83,7 @@ func TestServesIsAcknowledgedOnlyAfterOnApplyReturned(t *testing.T) {
 		t.Errorf("acknowledged before it is in force: %+v", g)
 	}
 	close(release)
-	awaitState(t, c, func(g service.GatewayState) bool { return g.Serves == one.Version && g.Keeps == one.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serves == one.Version && g.Keeps == one.Version })
 }
 
 func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
@@ -91,7 +92,7 @@ func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
 	c := serve(t, "", admitAll)
 	h := open(t, config(path, c.address))
 	heard := make(chan string)
-	cancel := h.OnChange(func(now *view.Table) {
+	cancel := h.OnChange(func(now *routetable.Table) {
 		select {
 		case heard <- revision(now, "a"):
 		case <-t.Context().Done(): // the test has failed
@@ -110,13 +111,13 @@ func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
 	if got := <-heard; got != "a-2" {
 		t.Errorf("heard %q", got)
 	}
-	awaitState(t, c, func(g service.GatewayState) bool { return g.Serves == two.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serves == two.Version })
 	cancel()
 	c.Offer(three)
-	awaitState(t, c, func(g service.GatewayState) bool { return g.Serves == three.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serves == three.Version })
 }
 
-func awaitState(t *testing.T, c *control, ok func(service.GatewayState) bool) {
+func awaitState(t *testing.T, c *control, ok func(routing.GatewayState) bool) {
 	t.Helper()
 	deadline := time.After(patience)
 	for {
@@ -164,7 +165,7 @@ func TestAControlThatAnswersNothingIsLeftForAnother(t *testing.T) {
 func TestAControlThatLivesMayTakeItsTimeToAdmit(t *testing.T) {
 	store := time.NewTimer(4 * time.Second) // a store that is slow to answer
 	defer store.Stop()
-	c := serve(t, "", func(service.GatewayState) (view.Epoch, error) {
+	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) {
 		<-store.C
 		return leader, nil
 	})
@@ -178,7 +179,7 @@ func TestAControlThatLivesMayTakeItsTimeToAdmit(t *testing.T) {
 
 func TestARefusalLeadsToTheLeaderThatItNames(t *testing.T) {
 	lead := serve(t, "", admitAll)
-	other := serve(t, "", func(service.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(lead.address) })
+	other := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(lead.address) })
 	h := open(t, config(file(t), other.address))
 	run(t, h)
 	until(t, h, "the leader is followed", func(s resolver.HolderStatus) bool { return s.Control == lead.address })
@@ -193,7 +194,7 @@ func TestAnotherIncarnationIsRefusedOverAStreamThatProvesNothing(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	foreign := view.Epoch{Incarnation: "j", Number: 1, Nonce: "n"}
-	c := serve(t, "", func(service.GatewayState) (view.Epoch, error) { return foreign, nil })
+	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return foreign, nil })
 	c.Offer(table(foreign, 1, "a-9"))
 	cfg := config(path, c.address)
 	cfg.Authenticated = nil // the default asks for a transport with integrity
@@ -209,7 +210,7 @@ func TestAnotherIncarnationIsFollowedAndSaid(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	foreign := view.Epoch{Incarnation: "j", Number: 1, Nonce: "n"}
-	c := serve(t, "", func(service.GatewayState) (view.Epoch, error) { return foreign, nil })
+	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return foreign, nil })
 	two := table(foreign, 1, "a-2")
 	c.Offer(two)
 	h := open(t, config(path, c.address))
@@ -221,13 +222,13 @@ func TestAnotherIncarnationIsFollowedAndSaid(t *testing.T) {
 	if revision(h.Table(), "a") != "a-2" || revision(h.Table(), "b") != "b-1" || strings.Join(s.Orphaned, " ") != "b" {
 		t.Errorf("serves %+v, orphans %v", h.Table().Routes(), s.Orphaned)
 	}
-	awaitState(t, c, func(g service.GatewayState) bool { return strings.HasPrefix(g.Refused["b"], view.ReasonOrphaned) })
+	awaitState(t, c, func(g routing.GatewayState) bool { return strings.HasPrefix(g.Refused["b"], routetable.ReasonOrphaned) })
 }
 
 func TestObjectionsAreToldAgainToAControlThatHasJustStarted(t *testing.T) {
 	c := serve(t, "", admitAll)
 	cfg := config(file(t), c.address)
-	cfg.Refuse = func(r view.Route) error {
+	cfg.Refuse = func(r routetable.Route) error {
 		if r.Service == "a" {
 			return errors.New("not today")
 		}
@@ -240,7 +241,7 @@ func TestObjectionsAreToldAgainToAControlThatHasJustStarted(t *testing.T) {
 	until(t, h, "it is kept", kept(one.Version))
 	c.stop()
 	c = serve(t, c.address, admitAll)
-	awaitState(t, c, func(g service.GatewayState) bool { return g.Refused["a"] == "not today" && g.Serves == one.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Refused["a"] == "not today" && g.Serves == one.Version })
 }
 
 func TestADeltaThatDoesNotFitIsAnsweredByAskingForAllOfIt(t *testing.T) {
@@ -248,7 +249,7 @@ func TestADeltaThatDoesNotFitIsAnsweredByAskingForAllOfIt(t *testing.T) {
 	// A plane that held another content under the version 1 than the next one knows.
 	seed(t, path)
 	c := serve(t, "", admitAll)
-	two := view.NewTable(table(leader, 2).Version, leader, []view.Route{
+	two := routetable.NewTable(table(leader, 2).Version, leader, []routetable.Route{
 		{Service: "a", Sequence: 1, Hosts: []string{"else.localhost"}}, table(leader, 2, "c-2").Routes()[0],
 	})
 	c.Offer(two)
@@ -266,7 +267,7 @@ func TestADeltaThatDoesNotFitIsAnsweredByAskingForAllOfIt(t *testing.T) {
 func TestAnOlderEpochIsRefusedAfterARestartAndShownTheHigherOne(t *testing.T) {
 	path := file(t)
 	higher := view.Epoch{Incarnation: "i", Number: 9, Nonce: "n9"}
-	c := serve(t, "", func(service.GatewayState) (view.Epoch, error) { return higher, nil })
+	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return higher, nil })
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
 	until(t, h, "the epoch is held", func(s resolver.HolderStatus) bool { return s.Connected })
@@ -281,7 +282,7 @@ func TestAnOlderEpochIsRefusedAfterARestartAndShownTheHigherOne(t *testing.T) {
 	if h.Table() != nil || s.Epoch != higher {
 		t.Errorf("obeyed: %+v", s)
 	}
-	if g := old.last.Load().(service.GatewayState); g.Epoch != higher {
+	if g := old.last.Load().(routing.GatewayState); g.Epoch != higher {
 		t.Errorf("it was shown %s", g.Epoch)
 	}
 }
@@ -290,7 +291,7 @@ func TestALeaderOfAnEarlierIncarnationIsShownItsOwnHigherEpoch(t *testing.T) {
 	path := file(t)
 	seed(t, path) // incarnation i, epoch 1
 	foreign := view.Epoch{Incarnation: "j", Number: 5, Nonce: "n"}
-	c := serve(t, "", func(service.GatewayState) (view.Epoch, error) { return foreign, nil })
+	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return foreign, nil })
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
 	until(t, h, "it is connected", func(s resolver.HolderStatus) bool { return s.Connected })
@@ -298,7 +299,7 @@ func TestALeaderOfAnEarlierIncarnationIsShownItsOwnHigherEpoch(t *testing.T) {
 	c.stop()
 	rival := view.Epoch{Incarnation: "i", Number: 1, Nonce: "another"}
 	shown := make(chan view.Epoch, 100)
-	c = serve(t, "", func(g service.GatewayState) (view.Epoch, error) {
+	c = serve(t, "", func(g routing.GatewayState) (view.Epoch, error) {
 		select {
 		case shown <- g.Epoch:
 		default:
@@ -324,7 +325,7 @@ func TestReadersNeverWaitForAnApplicationThatHangs(t *testing.T) {
 	entered, release := make(chan struct{}), make(chan struct{})
 	var once sync.Once
 	cfg := config(file(t), c.address)
-	cfg.OnApply = func(*view.Table) {
+	cfg.OnApply = func(*routetable.Table) {
 		once.Do(func() { close(entered) })
 		<-release
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 const (
@@ -62,7 +62,7 @@ func (h *Holder) keep() bool {
 	return err == nil
 }
 
-func (h *Holder) keptNow(held *view.Held, err error) {
+func (h *Holder) keptNow(held *routetable.Held, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err == nil {
@@ -81,7 +81,7 @@ func (h *Holder) keptNow(held *view.Held, err error) {
 
 // awaitKept waits until held or something later is on disk, or the disk has
 // refused, or for epochWait: a disk that hangs must not keep tables out.
-func (h *Holder) awaitKept(ctx context.Context, held *view.Held) {
+func (h *Holder) awaitKept(ctx context.Context, held *routetable.Held) {
 	signal(h.dirty)
 	timer := time.NewTimer(epochWait)
 	defer timer.Stop()

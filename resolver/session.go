@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -56,7 +57,7 @@ type session struct {
 	address string
 	stream  pb.ViewService_FollowClient
 	watch   *time.Timer // ends the stream when nothing is heard
-	rules   view.Rules
+	rules   routetable.Rules
 	took    bool
 	welcome chan struct{} // closed when the control has welcomed this follower
 	leaving *goodbye      // written by the sender before it says goodbye, read after it has ended
@@ -178,7 +179,7 @@ func (s *session) welcomed(ctx context.Context, w *pb.FollowWelcome, again bool)
 		return errors.New("welcome was said twice")
 	}
 	p, ok := peer.FromContext(s.stream.Context())
-	s.rules = view.Rules{Authenticated: ok && s.h.cfg.Authenticated(p), Refuse: s.h.cfg.Refuse}
+	s.rules = routetable.Rules{Authenticated: ok && s.h.cfg.Authenticated(p), Refuse: s.h.cfg.Refuse}
 	if err := s.h.heed(ctx, wire.Epoch(w.GetEpoch()), s.rules); err != nil {
 		return err
 	}
@@ -250,7 +251,7 @@ func (h *Holder) beat() *pb.FollowRequest {
 	return &pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: b}}
 }
 
-func heldProto(h *view.Held) *pb.Held {
+func heldProto(h *routetable.Held) *pb.Held {
 	t := h.Told()
 	if t == nil {
 		return nil

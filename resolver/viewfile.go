@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,7 +18,7 @@ import (
 var errTruncated = errors.New("it ends in the middle of an endpoint")
 
 func marshalView(x any) ([]byte, error) {
-	s, ok := x.(view.ServiceSnapshot)
+	s, ok := x.(viewcache.ServiceSnapshot)
 	if !ok {
 		return nil, fmt.Errorf("a %T is no view", x)
 	}
@@ -50,7 +51,7 @@ func appendEndpoint(b []byte, e *view.Endpoint) []byte {
 // dormant is a view as its file says it: what was told of endpoints is still to
 // be read, which need not be before somebody asks.
 type dormant struct {
-	view.ServiceSnapshot
+	viewcache.ServiceSnapshot
 	endpoints []byte // nil: they are read
 }
 

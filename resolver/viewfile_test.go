@@ -9,14 +9,15 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // whole is a snapshot with every field of an endpoint, and of what it is in,
 // different from zero.
-func whole(t testing.TB) view.ServiceSnapshot {
+func whole(t testing.TB) viewcache.ServiceSnapshot {
 	t.Helper()
-	var s view.ServiceSnapshot
+	var s viewcache.ServiceSnapshot
 	s.Told.Endpoints = make([]view.Endpoint, 2)
 	for i := range s.Told.Endpoints {
 		v := reflect.ValueOf(&s.Told.Endpoints[i]).Elem()

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 )
 
 const (
@@ -102,7 +102,7 @@ func (h *Views) wakeLocked(service string, x *holding) {
 		h.noteLocked("of " + service + ": " + setAside(h.pathOf(service), fmt.Errorf("cannot read the view: %w", err)))
 		return
 	}
-	x.held = view.RestoreService(d.ServiceSnapshot, 0) // it is held since the start of this process
+	x.held = viewcache.RestoreService(d.ServiceSnapshot, 0) // it is held since the start of this process
 	x.kept, x.fromDisk = x.held, x.held
 }
 
@@ -158,10 +158,10 @@ func (h *Views) write() error {
 	return errors.Join(errs...)
 }
 
-func (h *Views) unkept() map[string]*view.HeldService {
+func (h *Views) unkept() map[string]*viewcache.HeldService {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	out := map[string]*view.HeldService{} // :: service → what is to be written
+	out := map[string]*viewcache.HeldService{} // :: service → what is to be written
 	for service, x := range h.held {
 		if x.held != nil && x.held != x.kept {
 			out[service] = x.held
@@ -170,7 +170,7 @@ func (h *Views) unkept() map[string]*view.HeldService {
 	return out
 }
 
-func (h *Views) keptView(service string, held *view.HeldService) {
+func (h *Views) keptView(service string, held *viewcache.HeldService) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if x := h.held[service]; x != nil {

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -87,7 +89,7 @@ type Views struct {
 	mu        sync.Mutex
 	wanted    map[string]bool // nil: nobody said yet
 	held      map[string]*holding
-	marks     view.Marks
+	marks     fence.Marks
 	keptMarks int             // of marks, how many heeds are on disk
 	heeds     int             // how often marks changed
 	gone      map[string]bool // :: service → its file is to be removed
@@ -116,11 +118,11 @@ type lost struct {
 // holding is what is held of one service.
 type holding struct {
 	asleep   *dormant // on disk, and not yet asked for: all below are nil; see wakeLocked
-	held     *view.HeldService
-	kept     *view.HeldService // on disk
-	applied  *view.HeldService // who listens was told
-	acked    *view.HeldService // on the present stream
-	fromDisk *view.HeldService
+	held     *viewcache.HeldService
+	kept     *viewcache.HeldService // on disk
+	applied  *viewcache.HeldService // who listens was told
+	acked    *viewcache.HeldService // on the present stream
+	fromDisk *viewcache.HeldService
 	refused  string // why the plane does not give its view
 	crowded  bool   // it is refused for want of room alone
 }
@@ -326,7 +328,7 @@ func (h *Views) deliver(service string) {
 }
 
 // newest is what is held of a service, and who listens.
-func (h *Views) newest(service string) (x *holding, held *view.HeldService, hook *func(*view.Service)) {
+func (h *Views) newest(service string) (x *holding, held *viewcache.HeldService, hook *func(*view.Service)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if x = h.held[service]; x == nil {

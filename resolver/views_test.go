@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -239,7 +240,7 @@ func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
 	h.Want([]string{"a", "b"})
 	deadline := time.NewTimer(patience)
 	defer deadline.Stop()
-	for changed := h.Changed(); !slices.ContainsFunc(h.Status().Notes, func(n string) bool { return strings.Contains(n, view.ErrOlderEpoch.Error()) }); changed = h.Changed() {
+	for changed := h.Changed(); !slices.ContainsFunc(h.Status().Notes, func(n string) bool { return strings.Contains(n, fence.ErrOlderEpoch.Error()) }); changed = h.Changed() {
 		select {
 		case <-changed:
 		case <-deadline.C:

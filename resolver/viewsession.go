@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -505,7 +506,7 @@ func (h *Views) left(ctx context.Context, address string, err error) {
 	if now := h.cfg.Clock(); h.away.Failed(now) {
 		h.cfg.Log.Info("views are not followed", "control", address, "error", err, "for", h.away.For(now).Round(time.Second))
 	}
-	for _, rule := range []error{view.ErrOlderEpoch, view.ErrLeft, view.ErrRivalEpoch, view.ErrUnauthenticated, view.ErrMalformed, view.ErrOlderVersion, view.ErrDigest, view.ErrOtherRegion} {
+	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrLeft, fence.ErrRivalEpoch, fence.ErrUnauthenticated, view.ErrMalformed, fence.ErrOlderVersion, view.ErrDigest, fence.ErrOtherRegion} {
 		if errors.Is(err, rule) {
 			h.noteLocked(err.Error())
 		}

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 )
@@ -49,7 +50,7 @@ func (s *Service) ChangeFrom(old *Service) Change {
 	if slices.Equal(old.Marks, s.Marks) {
 		c.Marks, c.SameMarks = nil, true
 	}
-	for was, is := range differing(old.Endpoints, s.Endpoints) {
+	for was, is := range Differing(old.Endpoints, s.Endpoints) {
 		if is != nil {
 			c.Put = append(c.Put, *is)
 		} else {
@@ -77,7 +78,7 @@ func (s *Service) Apply(c Change) (*Service, error) {
 		if s == nil || s.Version != c.Base {
 			return nil, fmt.Errorf("cannot apply the view %s of %s: %w", c.To, c.Service, ErrBase)
 		}
-		out.Endpoints = merge(s.Endpoints, c.Put, c.Gone)
+		out.Endpoints = Merge(s.Endpoints, c.Put, c.Gone)
 		if c.SameMarks {
 			out.Marks = s.Marks
 		}
@@ -101,7 +102,7 @@ func (c *Change) ordered() bool {
 
 // merge is the held endpoints without those that are gone, and with those that
 // are put. All three are sorted, and name nobody twice.
-func merge(held, put []Endpoint, gone []string) []Endpoint {
+func Merge(held, put []Endpoint, gone []string) []Endpoint {
 	out := make([]Endpoint, 0, len(held)+len(put))
 	for i := range held {
 		id := held[i].ID
@@ -118,3 +119,11 @@ func merge(held, put []Endpoint, gone []string) []Endpoint {
 	}
 	return append(out, put...)
 }
+
+// What is wrong with a delta that does not fit what is held; the answer to
+// both is to ask for a full table.
+var (
+	ErrBase      = errors.New("the delta starts from another version")
+	ErrDigest    = errors.New("the content is not what its digest says")
+	ErrMalformed = errors.New("malformed update")
+)

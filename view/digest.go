@@ -1,11 +1,7 @@
 package view
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/json"
 	"fmt"
-	"slices"
 	"strconv"
 )
 
@@ -34,22 +30,5 @@ func ParseDigest(s string) (Digest, error) {
 	return d, nil
 }
 
-func (d Digest) add(o Digest) Digest { return Digest{d[0] + o[0], d[1] + o[1]} }
-func (d Digest) sub(o Digest) Digest { return Digest{d[0] - o[0], d[1] - o[1]} }
-
-// DigestOf is the digest of one route. An absent list and an empty one are the
-// same content. A field that is added later and left zero changes no digest.
-func DigestOf(r Route) Digest {
-	for i, s := range r.Splits {
-		if s.Allowed == nil {
-			r.Splits = slices.Clone(r.Splits)
-			r.Splits[i].Allowed = []string{}
-		}
-	}
-	b, err := json.Marshal(r)
-	if err != nil { // a Route holds nothing that JSON cannot say
-		panic("view: cannot encode a route: " + err.Error())
-	}
-	sum := sha256.Sum256(b)
-	return Digest{binary.BigEndian.Uint64(sum[:8]), binary.BigEndian.Uint64(sum[8:16])}
-}
+func (d Digest) Add(o Digest) Digest { return Digest{d[0] + o[0], d[1] + o[1]} }
+func (d Digest) Sub(o Digest) Digest { return Digest{d[0] - o[0], d[1] - o[1]} }

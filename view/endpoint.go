@@ -149,7 +149,7 @@ func (s *Service) Digest() Digest {
 	}
 	d := s.rest()
 	for i := range s.Endpoints {
-		d = d.add(s.Endpoints[i].digest())
+		d = d.Add(s.Endpoints[i].digest())
 	}
 	return d
 }
@@ -163,7 +163,7 @@ func (s *Service) Seal(old *Service) {
 
 // differing goes through what is not the same in both: nil where one of them
 // lacks it.
-func differing(old, now []Endpoint) iter.Seq2[*Endpoint, *Endpoint] {
+func Differing(old, now []Endpoint) iter.Seq2[*Endpoint, *Endpoint] {
 	return func(yield func(was, is *Endpoint) bool) {
 		i, k := 0, 0
 		for i < len(old) || k < len(now) {
@@ -189,9 +189,9 @@ func differing(old, now []Endpoint) iter.Seq2[*Endpoint, *Endpoint] {
 // rest is the digest of all but the endpoints.
 func (s *Service) rest() (d Digest) {
 	for i := range s.Marks {
-		d = d.add(digestOf("mark", &s.Marks[i]))
+		d = d.Add(digestOf("mark", &s.Marks[i]))
 	}
-	return d.add(digestOf("service", &struct {
+	return d.Add(digestOf("service", &struct {
 		Name           string
 		Deleted, Empty bool
 	}{s.Name, s.Deleted, s.Empty}))

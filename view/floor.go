@@ -7,27 +7,16 @@ type GuardFloor int32
 // NoFloor makes clients follow health even if no endpoint is left.
 const NoFloor GuardFloor = -1
 
-// of returns how many of n endpoints must stay in rotation.
-func (f GuardFloor) of(n int) int {
+// Of returns how many of n endpoints must stay in rotation.
+func (f GuardFloor) Of(n int) int {
 	switch {
 	case f == NoFloor:
 		return 0
 	case f <= 0 || f > 1000:
-		f = defaultFraction
+		f = DefaultFraction
 	}
 	return (n*int(f) + 999) / 1000
 }
 
-// Floor returns the guard floor of the most recently assembled view. There is none if the policy
-// or an operator has chosen to follow health below the guard's fraction.
-func (a *Assembler) Floor() GuardFloor {
-	if a.Policy.Mode == Honour {
-		return NoFloor
-	}
-	for _, m := range a.last {
-		if m.tripped && !m.mark.DegradedConfidence { // an operator accepted the removals
-			return NoFloor
-		}
-	}
-	return GuardFloor(a.Policy.Fraction)
-}
+// DefaultFraction is the default guard floor, in thousandths.
+const DefaultFraction = 500

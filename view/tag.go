@@ -1,25 +1,11 @@
 package view
 
-import (
-	"cmp"
-	"slices"
-)
+import "slices"
 
 // Tag is a name for some of the revisions that a service's route leads to.
 type Tag struct {
 	Name      string   `json:"name"`
 	Revisions []string `json:"revisions"` // sorted
-}
-
-// Tags of the route's splits, by name; nil where there are none.
-func (r Route) Tags() (tags []Tag) {
-	for _, s := range r.Splits {
-		if s.Tag != "" {
-			tags = append(tags, Tag{s.Tag, slices.Sorted(slices.Values(s.Allowed))})
-		}
-	}
-	slices.SortFunc(tags, func(a, b Tag) int { return cmp.Compare(a.Name, b.Name) })
-	return tags
 }
 
 // Tagged are the revisions that a tag names; none where there is no such tag.

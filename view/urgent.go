@@ -27,9 +27,9 @@ func (t *Trouble) View() *Service {
 		return t.published
 	}
 	out := &Service{Name: t.target.Name, Deleted: t.published.Deleted, Empty: t.published.Empty, Marks: t.published.Marks}
-	out.Endpoints = merge(t.published.Endpoints, t.lowered, t.gone)
+	out.Endpoints = Merge(t.published.Endpoints, t.lowered, t.gone)
 	if t.tripped { // the whole set as the guard returns it, with its mark
-		out.Endpoints, out.Marks = merge(out.Endpoints, t.target.Endpoints, nil), t.target.Marks
+		out.Endpoints, out.Marks = Merge(out.Endpoints, t.target.Endpoints, nil), t.target.Marks
 	}
 	return out
 }

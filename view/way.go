@@ -17,29 +17,22 @@ func Between(from, to *Service) Way {
 	if from == nil {
 		return w
 	}
-	for was, is := range differing(from.Endpoints, to.Endpoints) {
+	for was, is := range Differing(from.Endpoints, to.Endpoints) {
 		w.pairs = append(w.pairs, pair{was, is})
 	}
 	return w
 }
 
-// From is the way to the assembled view. Where that was amended from the one at
-// hand only what was amended is looked at.
-func (a *Assembly) From(from *Service) Way {
-	if from == nil || a.amended == nil || !same(from.Endpoints, a.amended) {
-		return Between(from, &a.View)
-	}
-	w := Way{from: from, to: &a.View}
-	for _, at := range a.places {
-		if was, is := &from.Endpoints[at], &a.View.Endpoints[at]; *was != *is {
+// BetweenAt is Between for views with the same endpoints that differ only at the given indexes.
+func BetweenAt(from, to *Service, indexes []int32) Way {
+	w := Way{from: from, to: to}
+	for _, at := range indexes {
+		if was, is := &from.Endpoints[at], &to.Endpoints[at]; *was != *is {
 			w.pairs = append(w.pairs, pair{was, is})
 		}
 	}
 	return w
 }
-
-// same says that both are one array.
-func same(a, b []Endpoint) bool { return len(a) == len(b) && len(a) > 0 && &a[0] == &b[0] }
 
 // Seal computes the sum of the view that the way leads to. The content must not
 // change after it.
@@ -52,14 +45,14 @@ func (w *Way) Seal() {
 	}
 	d := old.Sum
 	if s.Name != old.Name || s.Deleted != old.Deleted || s.Empty != old.Empty || !slices.Equal(s.Marks, old.Marks) {
-		d = d.sub(old.rest()).add(s.rest())
+		d = d.Sub(old.rest()).Add(s.rest())
 	}
 	for _, p := range w.pairs {
 		if p.was != nil {
-			d = d.sub(p.was.digest())
+			d = d.Sub(p.was.digest())
 		}
 		if p.is != nil {
-			d = d.add(p.is.digest())
+			d = d.Add(p.is.digest())
 		}
 	}
 	s.Sum = d

@@ -18,7 +18,7 @@ import (
 	"github.com/alecthomas/kong"
 	"golang.org/x/term"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -178,7 +178,7 @@ func say(env Env, err error) int {
 	}
 	fmt.Fprintln(env.Stderr, "fairlead: "+plain(err.Error()))
 	hint := errcode.HintOf(err)
-	var input *service.InputError
+	var input *naming.InputError
 	if errors.As(err, &input) {
 		hint = input.Hint
 	}
@@ -189,7 +189,7 @@ func say(env Env, err error) int {
 }
 
 func exitCode(err error) int {
-	var input *service.InputError
+	var input *naming.InputError
 	if errors.As(err, &input) {
 		return ExitRefused
 	}

@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -88,7 +89,7 @@ func attemptOf(req *fairleadv1.DeployRequest) time.Duration {
 
 // check refuses what is wrong without asking anybody.
 func (cmd *deployCmd) check(c *call) error {
-	if err := service.CheckServiceName(cmd.Name); err != nil {
+	if err := naming.CheckServiceName(cmd.Name); err != nil {
 		return err
 	}
 	if len(cmd.Command) > 0 && !c.dashed() {

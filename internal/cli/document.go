@@ -11,7 +11,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -229,7 +229,7 @@ func (d document) check() error {
 	if d.Kind != "Service" {
 		return errcode.New(errcode.Invalid, "say kind: Service", "kind %q is not known", d.Kind)
 	}
-	if err := service.CheckServiceName(d.Metadata.Name); err != nil {
+	if err := naming.CheckServiceName(d.Metadata.Name); err != nil {
 		return err
 	}
 	if n := len(d.Spec.Template.Spec.Containers); n != 1 {

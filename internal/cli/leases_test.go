@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -23,18 +24,18 @@ func (p *plane) Admits(r engine.Registration) error {
 // Register enters the row, as the leader does.
 func (p *plane) Register(_ context.Context, r engine.Registration) (string, error) {
 	id := "lease-of-" + r.Service
-	return id, p.put(service.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, By: r.By, Address: r.Address})
+	return id, p.put(engine.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, By: r.By, Address: r.Address})
 }
 
-func (p *plane) Renew(string, string, service.Word) error { return nil }
+func (p *plane) Renew(string, string, workload.Word) error { return nil }
 
-func (p *plane) Deregister(_, id string) error { return p.erase(service.KindInstance, id) }
+func (p *plane) Deregister(_, id string) error { return p.erase(engine.KindInstance, id) }
 
 // awaitLease waits until a service has a lease, or none.
 func (p *plane) awaitLease(name string, want bool) error {
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		var row registry.Instance
-		if err := p.read(service.KindInstance, "lease-of-"+name, &row); err != nil {
+		if err := p.read(engine.KindInstance, "lease-of-"+name, &row); err != nil {
 			return err
 		}
 		if (row.ID != "") == want {

@@ -11,7 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -286,7 +286,7 @@ func (c *call) reached(cl *client, name, url string) error {
 	info, err := cl.admin.GetInfo(c.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
 	// What was asked for is done; that the address cannot be asked for changes nothing of it.
 	if err == nil && info.Msg.GetGatewayUrl() != "" {
-		c.out.line("curl -H 'Host: %s' %s", service.LocalHost(name), info.Msg.GetGatewayUrl())
+		c.out.line("curl -H 'Host: %s' %s", naming.LocalHost(name), info.Msg.GetGatewayUrl())
 	}
 	return nil
 }

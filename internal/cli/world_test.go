@@ -26,10 +26,13 @@ import (
 	surface "github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -132,7 +135,7 @@ type plane struct {
 	served    chan error
 
 	mu          sync.Mutex
-	instances   []service.Instance
+	instances   []workload.Instance
 	lines       []service.LogLine
 	lag         time.Duration
 	lost        int // seconds of a trial's evidence
@@ -216,16 +219,16 @@ func (p *plane) close() error {
 
 type hosts struct{ p *plane }
 
-func (h hosts) States() []service.HostState {
+func (h hosts) States() []workload.HostState {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	return []service.HostState{{Host: service.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
+	return []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
 }
 
 type gateways struct{}
 
-func (gateways) States() []service.GatewayState {
-	return []service.GatewayState{{Name: "gw", Connected: true, Public: "127.0.0.1:8080", Poll: "127.0.0.1:7702"}}
+func (gateways) States() []routing.GatewayState {
+	return []routing.GatewayState{{Name: "gw", Connected: true, Public: "127.0.0.1:8080", Poll: "127.0.0.1:7702"}}
 }
 
 // Runtime says what the script made of it.
@@ -505,19 +508,19 @@ func (p *plane) do(args []string) error {
 	case "runs":
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.instances = append(p.instances, service.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: service.InstanceLive, Pid: 42})
+		p.instances = append(p.instances, workload.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: workload.InstanceLive, Pid: 42})
 		return nil
 	case "judged": // a transition of an instance
 		x := engine.Record{
 			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingCallers,
 			From: eligibility.Eligible, Why: "a third fails", Row: registry.Instance{Handle: 1},
 		}
-		return p.put(service.KindTransition, args[1]+".000000000007.1", x)
+		return p.put(engine.KindTransition, args[1]+".000000000007.1", x)
 	case "trips": // the guard of a group, in a mode
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.guards = append(p.guards, engine.GuardState{
-			Guarded: view.Guarded{ZoneMark: view.ZoneMark{Group: args[1], Zone: "a", Counted: 10, In: 3}, Served: 8}, Mode: view.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
+			Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: args[1], Zone: "a", Counted: 10, In: 3}, Served: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
 		})
 		return nil
 	case "differs": // an instance's row from what its host says
@@ -545,7 +548,7 @@ func (p *plane) do(args []string) error {
 		p.written = make(chan struct{})
 		return nil
 	case "host":
-		return p.put(service.KindHost, args[1], service.Host{Name: args[1], Zone: "a"})
+		return p.put(service.KindHost, args[1], workload.Host{Name: args[1], Zone: "a"})
 	case "gateway":
 		return p.put(service.KindGateway, args[1], service.Gateway{Name: args[1]})
 	case "shut":

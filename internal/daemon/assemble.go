@@ -24,6 +24,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -44,13 +46,13 @@ func (c *controlRole) assemble() {
 			return api.Coded(c.api.AuthorizeArtifact(ctx, host, digest))
 		},
 		Relays: func() []string { return c.views.Doors().Relays },
-		Admit: func(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, error) {
+		Admit: func(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
 			return c.leader.AdmitHost(ctx, h, kept)
 		},
 	})
 	c.gateways = routestream.New(routestream.Config{
 		PeerName: peerName, Log: c.p.log.With("part", "stream"),
-		Admit: func(ctx context.Context, g service.GatewayState) (view.Epoch, error) {
+		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 			return c.leader.AdmitGateway(ctx, g)
 		},
 		Goodbye: func(ctx context.Context, name string) error { return c.leader.GatewayGoodbye(ctx, name) },
@@ -193,7 +195,7 @@ func (l logReader) Logs(ctx context.Context, q service.LogQuery, emit func([]ser
 // those that the store knows, as not connected.
 type gatewayReader struct{ c *controlRole }
 
-func (g gatewayReader) States() []service.GatewayState {
+func (g gatewayReader) States() []routing.GatewayState {
 	if g.c.leader.Leading() {
 		return g.c.gateways.States()
 	}
@@ -203,11 +205,11 @@ func (g gatewayReader) States() []service.GatewayState {
 	if err != nil {
 		g.c.p.log.Warn("cannot list the gateways", "error", err)
 	}
-	out := make([]service.GatewayState, 0, len(docs))
+	out := make([]routing.GatewayState, 0, len(docs))
 	for _, d := range docs {
 		var known service.Gateway
 		if json.Unmarshal(d.Body, &known) == nil { // one that cannot be read is the leader's to tell of
-			out = append(out, service.GatewayState{Name: known.Name, Poll: known.Poll, Public: known.Public, Serves: known.Serves, Keeps: known.Keeps})
+			out = append(out, routing.GatewayState{Name: known.Name, Poll: known.Poll, Public: known.Public, Serves: known.Serves, Keeps: known.Keeps})
 		}
 	}
 	return out

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -80,7 +81,7 @@ func (d *drills) table() []routing.Standing {
 	for _, r := range d.c.views.Propagations() {
 		published = append(published, r.Service)
 	}
-	return d.c.leader.Standings(published, func(of string) service.Holding { return d.c.views.Holding(ctx, of, viewstream.MostRows) })
+	return d.c.leader.Standings(published, func(of string) routing.Holding { return d.c.views.Holding(ctx, of, viewstream.MostRows) })
 }
 
 // may says whether one may begin now.
@@ -269,9 +270,9 @@ func (d *drills) tell(ctx context.Context, x *drill.Drill, v drill.Verdict) {
 	docs, _, err := d.c.store.List(ctx, service.KindDesired)
 	var writes []store.Write
 	for _, doc := range docs {
-		body, merr := json.Marshal(service.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill", Text: text})
+		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill", Text: text})
 		err = errors.Join(err, merr)
-		writes = append(writes, store.Write{Key: store.Key{Kind: service.KindEvent, Name: doc.Key.Name + "." + newID()}, Any: true, Body: body})
+		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + newID()}, Any: true, Body: body})
 	}
 	if err == nil && len(writes) > 0 {
 		_, err = d.c.store.Apply(ctx, store.Apply{ID: newID(), Writes: writes})

@@ -15,12 +15,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/resolver"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // gatewayRole is one gateway: the proxy, the holder of its route table, and
@@ -212,14 +212,14 @@ type tables struct {
 	held *resolver.Holder
 
 	mu sync.Mutex
-	f  func(*view.Table) // nil until the gateway runs
+	f  func(*routetable.Table) // nil until the gateway runs
 }
 
 // Table in force.
-func (t *tables) Table() *view.Table { return t.held.Table() }
+func (t *tables) Table() *routetable.Table { return t.held.Table() }
 
 // OnChange has f called with each later table.
-func (t *tables) OnChange(f func(*view.Table)) (cancel func()) {
+func (t *tables) OnChange(f func(*routetable.Table)) (cancel func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.f = f
@@ -230,7 +230,7 @@ func (t *tables) OnChange(f func(*view.Table)) (cancel func()) {
 	}
 }
 
-func (t *tables) apply(table *view.Table) {
+func (t *tables) apply(table *routetable.Table) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.f != nil {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -104,7 +104,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // want subscribes to a service that is asked for the first time.
 func (a *Agent) want(name string) error {
-	if err := service.CheckServiceName(name); err != nil {
+	if err := naming.CheckServiceName(name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	a.mu.Lock()

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	model "github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -46,10 +46,10 @@ func (p *pollServer) authorize(h *host, o *pb.InstanceOffer) error {
 			inSlot++
 		}
 	}
-	if inSlot >= model.MaxProcessesPerSlot {
+	if inSlot >= workload.MaxProcessesPerSlot {
 		return fmt.Errorf("the slot already has %d instances", inSlot)
 	}
-	return model.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), model.Instance{
+	return workload.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), workload.Instance{
 		ID: o.GetInstance(), Host: h.name, Address: o.GetAddress(),
 		Service: o.GetService(), Revision: o.GetRevision(), Minted: o.GetMinted(), Slot: o.GetSlot(),
 	})

@@ -11,17 +11,18 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Tables is the holder of the route table, as a gateway needs it.
 type Tables interface {
 	// Table in force; nil before any was received.
-	Table() *view.Table
+	Table() *routetable.Table
 	// OnChange has f called with each later table, in order, one at a time.
 	// When f returns no lease is granted under an earlier table, so the holder
 	// acknowledges a table as served only then. cancel ends the calls.
-	OnChange(f func(*view.Table)) (cancel func())
+	OnChange(f func(*routetable.Table)) (cancel func())
 }
 
 // Views is the holder of the services' views, as a gateway needs it.
@@ -110,7 +111,7 @@ func (c *Config) check() error {
 		c.Watch = func(l net.Listener, _ string) net.Listener { return l }
 	}
 	if c.Drain <= 0 {
-		c.Drain = view.DefaultDrain
+		c.Drain = routetable.DefaultDrain
 	}
 	if c.AbandonedAfter <= 0 {
 		c.AbandonedAfter = DefaultAbandonedAfter

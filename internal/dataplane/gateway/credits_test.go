@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // lone is an instance that must never see two requests at once.
@@ -171,13 +171,13 @@ func TestEveryAnswerIsByARevisionThatItsLeasesTableAllowed(t *testing.T) {
 			var mu sync.Mutex
 			allowed := map[string][]string{} // :: table → revisions
 			publish := func(n uint64, revs ...string) {
-				ro := view.Route{Service: "hello"}
+				ro := routetable.Route{Service: "hello"}
 				for i, rev := range revs {
 					p := 100 / len(revs)
 					if i > 0 {
 						p = 100 - p
 					}
-					ro.Splits = append(ro.Splits, view.Split{Revision: rev, Percent: p, Group: group(rev), Allowed: []string{rev}})
+					ro.Splits = append(ro.Splits, routetable.Split{Revision: rev, Percent: p, Group: group(rev), Allowed: []string{rev}})
 				}
 				mu.Lock()
 				allowed[fmt.Sprintf("7f/1/%d", n)] = revs

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
@@ -38,7 +38,7 @@ func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
 			empty := route("secret-empty", 1)
 			empty.Limits.FirstByte = time.Millisecond
 			r.tables.publish(1, route("secret-bad", 1), route("secret-eof", 1), empty,
-				view.Route{Service: "secret-idle"}, view.Route{Service: "secret-old", Deleted: true})
+				routetable.Route{Service: "secret-idle"}, routetable.Route{Service: "secret-old", Deleted: true})
 
 			codes := map[string]string{
 				"other": "unknown-host", "secret-old": "unknown-host", "secret-idle": "no-traffic",

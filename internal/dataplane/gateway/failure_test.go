@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // readRequest reads one request off a raw connection, body included.
@@ -36,7 +36,7 @@ func dropper(seen *atomic.Int32) func(net.Conn) {
 }
 
 // pair offers an instance that fails by f, chosen first, and a good one.
-func (r *rig) pair(f func(net.Conn), change ...func(*view.Route)) *fakeHost {
+func (r *rig) pair(f func(net.Conn), change ...func(*routetable.Route)) *fakeHost {
 	r.t.Helper()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.raw(f)}, 5)
@@ -93,7 +93,7 @@ func TestADeadInstancesIdempotentRequestsAreSentAgainAndOthersAreTold502(t *test
 func TestAServiceMayDeclareAllItsMethodsIdempotent(t *testing.T) {
 	r := newRig(t)
 	var seen atomic.Int32
-	r.pair(dropper(&seen), func(ro *view.Route) { ro.Limits.Idempotent = true })
+	r.pair(dropper(&seen), func(ro *routetable.Route) { ro.Limits.Idempotent = true })
 	resp, body := r.do(r.request("POST", "hello.localhost", "/", strings.NewReader("0123456789")))
 	if resp.StatusCode != 200 || body != "b got 10 bytes" {
 		t.Errorf("answered %d %q", resp.StatusCode, body)

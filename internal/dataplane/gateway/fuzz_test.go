@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -72,8 +73,8 @@ func FuzzPollMessages(f *testing.F) {
 	add(offer, &pb.PollRequest{Message: &pb.PollRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		g := &Gateway{log: slog.New(slog.DiscardHandler), room: newRoom(newMetrics().of, nil, "")}
-		g.room.apply(view.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []view.Route{
-			{Service: "s", Splits: []view.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
+		g.room.apply(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
+			{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))
 		p := &pollServer{g: g}
 		h, box := g.room.attach("h", &pb.PollWelcome{})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -29,9 +30,9 @@ type service struct {
 	name    string
 	deleted bool
 	chooser *dispatch.Chooser
-	splits  []view.Split
+	splits  []routetable.Split
 	shards  []*shard // of each split
-	limits  view.Limits
+	limits  routetable.Limits
 	meter   *meter
 }
 
@@ -39,16 +40,16 @@ func (s *service) firstByte() time.Duration {
 	if s.limits.FirstByte > 0 {
 		return s.limits.FirstByte
 	}
-	return view.DefaultFirstByte
+	return routetable.DefaultFirstByte
 }
 
 // buildIndex indexes a table. Where two claim one name, a live service comes
 // before a deleted one, a service's own NAME.localhost before a declared host,
 // and of two declared the older route.
-func buildIndex(t *view.Table, ready func(view.Route) *service) *index {
+func buildIndex(t *routetable.Table, ready func(routetable.Route) *service) *index {
 	ix := &index{version: t.Version, hosts: map[string]target{}, services: map[string]*service{}}
 	routes := t.Routes()
-	slices.SortStableFunc(routes, func(a, b view.Route) int {
+	slices.SortStableFunc(routes, func(a, b routetable.Route) int {
 		switch {
 		case a.Deleted != b.Deleted && b.Deleted:
 			return -1
@@ -81,7 +82,7 @@ func buildIndex(t *view.Table, ready func(view.Route) *service) *index {
 	return ix
 }
 
-func (ix *index) claim(r view.Route, host string) {
+func (ix *index) claim(r routetable.Route, host string) {
 	if _, taken := ix.hosts[host]; taken {
 		return
 	}

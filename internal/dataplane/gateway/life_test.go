@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 func TestARestartKeepsThePollPort(t *testing.T) {
@@ -146,34 +146,34 @@ func TestTheAccessLogNamesTheLease(t *testing.T) {
 }
 
 func TestBadRoutesAreRefusedByName(t *testing.T) {
-	split := func(p int, group string, allowed ...string) view.Split {
-		return view.Split{Revision: "r", Percent: p, Group: group, Allowed: allowed}
+	split := func(p int, group string, allowed ...string) routetable.Split {
+		return routetable.Split{Revision: "r", Percent: p, Group: group, Allowed: allowed}
 	}
-	good := view.Route{Service: "hello", Hosts: []string{"www.example.com"}, Splits: []view.Split{split(100, "g", "r")}}
+	good := routetable.Route{Service: "hello", Hosts: []string{"www.example.com"}, Splits: []routetable.Split{split(100, "g", "r")}}
 	if err := gateway.RefuseRoute(good); err != nil {
 		t.Errorf("a good route is refused: %v", err)
 	}
-	if err := gateway.RefuseRoute(view.Route{Service: "hello"}); err != nil {
+	if err := gateway.RefuseRoute(routetable.Route{Service: "hello"}); err != nil {
 		t.Errorf("a route without traffic is refused: %v", err)
 	}
-	for want, change := range map[string]func(*view.Route){
-		"service name":          func(r *view.Route) { r.Service = "Hello" },
-		"is not lower case":     func(r *view.Route) { r.Hosts = []string{"WWW.example.com"} },
-		"declared twice":        func(r *view.Route) { r.Hosts = []string{"a.b", "a.b"} },
-		"marks tags":            func(r *view.Route) { r.Hosts = []string{"a---b.c"} },
-		"must have 1 to 63":     func(r *view.Route) { r.Hosts = []string{"a..b"} },
-		"add up to 50":          func(r *view.Route) { r.Splits[0].Percent = 50 },
-		"has -1%":               func(r *view.Route) { r.Splits[0].Percent = -1 },
-		"allows no revision":    func(r *view.Route) { r.Splits[0].Allowed = nil },
-		"names no group":        func(r *view.Route) { r.Splits[0].Group = "" },
-		"different revisions":   func(r *view.Route) { r.Splits = []view.Split{split(50, "g", "r"), split(50, "g", "s")} },
-		"tag \"t\" is given":    func(r *view.Route) { r.Splits = tagged("t", "t") },
-		"tag: label":            func(r *view.Route) { r.Splits = tagged("T") },
-		"a limit is negative":   func(r *view.Route) { r.Limits.FirstByte = -1 },
-		"a revision without a ": func(r *view.Route) { r.Splits[0].Allowed = []string{""} },
+	for want, change := range map[string]func(*routetable.Route){
+		"service name":          func(r *routetable.Route) { r.Service = "Hello" },
+		"is not lower case":     func(r *routetable.Route) { r.Hosts = []string{"WWW.example.com"} },
+		"declared twice":        func(r *routetable.Route) { r.Hosts = []string{"a.b", "a.b"} },
+		"marks tags":            func(r *routetable.Route) { r.Hosts = []string{"a---b.c"} },
+		"must have 1 to 63":     func(r *routetable.Route) { r.Hosts = []string{"a..b"} },
+		"add up to 50":          func(r *routetable.Route) { r.Splits[0].Percent = 50 },
+		"has -1%":               func(r *routetable.Route) { r.Splits[0].Percent = -1 },
+		"allows no revision":    func(r *routetable.Route) { r.Splits[0].Allowed = nil },
+		"names no group":        func(r *routetable.Route) { r.Splits[0].Group = "" },
+		"different revisions":   func(r *routetable.Route) { r.Splits = []routetable.Split{split(50, "g", "r"), split(50, "g", "s")} },
+		"tag \"t\" is given":    func(r *routetable.Route) { r.Splits = tagged("t", "t") },
+		"tag: label":            func(r *routetable.Route) { r.Splits = tagged("T") },
+		"a limit is negative":   func(r *routetable.Route) { r.Limits.FirstByte = -1 },
+		"a revision without a ": func(r *routetable.Route) { r.Splits[0].Allowed = []string{""} },
 	} {
 		r := good
-		r.Splits = []view.Split{split(100, "g", "r")}
+		r.Splits = []routetable.Split{split(100, "g", "r")}
 		change(&r)
 		if err := gateway.RefuseRoute(r); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v is refused with %v, want %q", r, err, want)
@@ -181,10 +181,10 @@ func TestBadRoutesAreRefusedByName(t *testing.T) {
 	}
 }
 
-func tagged(tags ...string) []view.Split {
-	out := []view.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}
+func tagged(tags ...string) []routetable.Split {
+	out := []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}
 	for i, t := range tags {
-		out = append(out, view.Split{Revision: "s", Group: "h" + string(rune('0'+i)), Allowed: []string{"s"}, Tag: t})
+		out = append(out, routetable.Split{Revision: "s", Group: "h" + string(rune('0'+i)), Allowed: []string{"s"}, Tag: t})
 	}
 	return out
 }

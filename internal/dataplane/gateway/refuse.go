@@ -6,12 +6,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // RefuseRoute says why a route cannot be served as it is; nil when it can. The
 // holder of the table asks it of each entry, and applies the rest.
-func RefuseRoute(r view.Route) error {
+func RefuseRoute(r routetable.Route) error {
 	if err := checkLabel(r.Service); err != nil {
 		return fmt.Errorf("service name: %w", err)
 	}
@@ -32,9 +32,9 @@ func RefuseRoute(r view.Route) error {
 	return refuseSplits(r.Splits)
 }
 
-func refuseSplits(splits []view.Split) error {
+func refuseSplits(splits []routetable.Split) error {
 	total, tags := 0, map[string]bool{}
-	groups := map[string]view.Split{} // :: group → first split that names it
+	groups := map[string]routetable.Split{} // :: group → first split that names it
 	for _, s := range splits {
 		switch first, shared := groups[s.Group]; {
 		case s.Group == "":

@@ -5,15 +5,15 @@ import (
 	"net/http"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestOffer_RevokedSlotReceivesNoRequests(t *testing.T) {
 	r := newRig(t)
 	revoke := func(index int) {
 		web := route("web", 1)
-		web.Revoked = []view.SlotRange{{Revision: "web-00001", Start: index, End: index + 1}}
+		web.Revoked = []routetable.SlotRange{{Revision: "web-00001", Start: index, End: index + 1}}
 		r.tables.publish(uint64(index+1), wire.Route(wire.RouteProto(web)))
 	}
 	expect := func(slot string) {

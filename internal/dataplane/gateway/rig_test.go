@@ -18,28 +18,29 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // tables holds the route table for a gateway, as the resolver's holder does.
 type tables struct {
 	mu  sync.Mutex
-	now *view.Table
-	fs  map[int]func(*view.Table)
+	now *routetable.Table
+	fs  map[int]func(*routetable.Table)
 	n   int
 }
 
-func (h *tables) Table() *view.Table {
+func (h *tables) Table() *routetable.Table {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.now
 }
 
-func (h *tables) OnChange(f func(*view.Table)) func() {
+func (h *tables) OnChange(f func(*routetable.Table)) func() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.fs == nil {
-		h.fs = map[int]func(*view.Table){}
+		h.fs = map[int]func(*routetable.Table){}
 	}
 	h.n++
 	id := h.n
@@ -52,8 +53,8 @@ func (h *tables) OnChange(f func(*view.Table)) func() {
 }
 
 // publish returns when the table is in force.
-func (h *tables) publish(counter uint64, routes ...view.Route) *view.Table {
-	t := view.NewTable(view.Version{Incarnation: "7f", Epoch: 1, Counter: counter}, view.Epoch{}, routes)
+func (h *tables) publish(counter uint64, routes ...routetable.Route) *routetable.Table {
+	t := routetable.NewTable(view.Version{Incarnation: "7f", Epoch: 1, Counter: counter}, view.Epoch{}, routes)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.now = t
@@ -64,9 +65,9 @@ func (h *tables) publish(counter uint64, routes ...view.Route) *view.Table {
 }
 
 // route is the common one: all traffic of a service to one revision's own group.
-func route(service string, n int) view.Route {
+func route(service string, n int) routetable.Route {
 	rev := revision(service, n)
-	return view.Route{Service: service, Splits: []view.Split{{Revision: rev, Percent: 100, Group: rev, Allowed: []string{rev}}}}
+	return routetable.Route{Service: service, Splits: []routetable.Split{{Revision: rev, Percent: 100, Group: rev, Allowed: []string{rev}}}}
 }
 
 func revision(service string, n int) string { return fmt.Sprintf("%s-%05d", service, n) }

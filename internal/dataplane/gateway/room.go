@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -73,14 +74,14 @@ func newRoom(meter func(string) *meter, holder Views, zone string) *room {
 
 // apply puts a table in force: when it returns, no lease is granted under an
 // earlier one.
-func (rm *room) apply(t *view.Table) {
+func (rm *room) apply(t *routetable.Table) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	rm.applyLocked(t)
 }
 
 // begin puts the table that was held at the start in force, unless a later one is.
-func (rm *room) begin(t *view.Table) {
+func (rm *room) begin(t *routetable.Table) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	if rm.index.Load() == nil {
@@ -88,12 +89,12 @@ func (rm *room) begin(t *view.Table) {
 	}
 }
 
-func (rm *room) applyLocked(t *view.Table) {
+func (rm *room) applyLocked(t *routetable.Table) {
 	if t == nil {
 		return
 	}
 	rules := map[*shard]*dispatch.Rules{}
-	ix := buildIndex(t, func(r view.Route) *service {
+	ix := buildIndex(t, func(r routetable.Route) *service {
 		s := &service{
 			name: r.Service, deleted: r.Deleted, splits: r.Splits, limits: r.Limits,
 			chooser: dispatch.NewChooser(r.Splits), meter: rm.meter(r.Service),

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 func answerWith(text string) http.Handler {
@@ -21,7 +21,7 @@ func TestWithoutATableEveryRequestIsToldSo(t *testing.T) {
 
 func TestAnUnknownHostIsToldTheHostsThereAreAndHowToReachOne(t *testing.T) {
 	r := newRig(t)
-	var routes []view.Route
+	var routes []routetable.Route
 	for i := range 25 {
 		routes = append(routes, route(fmt.Sprintf("s%02d", i), 1))
 	}
@@ -39,7 +39,7 @@ func TestAnUnknownHostIsToldTheHostsThereAreAndHowToReachOne(t *testing.T) {
 
 func TestAServiceWithoutTrafficAndADeletedOneSaySo(t *testing.T) {
 	r := newRig(t)
-	r.tables.publish(1, view.Route{Service: "quiet"}, view.Route{Service: "old", Deleted: true, Hosts: []string{"www.old.example"}})
+	r.tables.publish(1, routetable.Route{Service: "quiet"}, routetable.Route{Service: "old", Deleted: true, Hosts: []string{"www.old.example"}})
 	resp, body := r.get("quiet.localhost", "/")
 	wantAnswer(t, resp, body, 503, "no-traffic", "service quiet has no traffic")
 	for _, host := range []string{"old.localhost", "www.old.example"} {
@@ -55,7 +55,7 @@ func TestDeclaredHostsAndTagsLeadToTheirSplits(t *testing.T) {
 	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00002", Address: r.backend(answerWith("two"))}, 4)
 	ro := route("hello", 1)
 	ro.Hosts = []string{"www.example.com"}
-	ro.Splits = append(ro.Splits, view.Split{Revision: "hello-00002", Group: "hello-00002", Allowed: []string{"hello-00002"}, Tag: "next"})
+	ro.Splits = append(ro.Splits, routetable.Split{Revision: "hello-00002", Group: "hello-00002", Allowed: []string{"hello-00002"}, Tag: "next"})
 	r.tables.publish(1, ro)
 	h.synced()
 	for host, want := range map[string]string{
@@ -98,11 +98,11 @@ func TestAnInstanceOfAnotherLifeOfARevisionsNameAnswersNobody(t *testing.T) {
 func TestTrafficIsDividedByThePercents(t *testing.T) {
 	r := newRig(t)
 	h := r.host("h1")
-	ro := view.Route{Service: "hello"}
+	ro := routetable.Route{Service: "hello"}
 	for i, p := range []int{80, 20} {
 		rev := revision("hello", i+1)
 		h.offer(instance{ID: rev + "-a", Service: "hello", Revision: rev, Address: r.backend(answerWith(rev))}, 4)
-		ro.Splits = append(ro.Splits, view.Split{Revision: rev, Percent: p, Group: rev, Allowed: []string{rev}})
+		ro.Splits = append(ro.Splits, routetable.Split{Revision: rev, Percent: p, Group: rev, Allowed: []string{rev}})
 	}
 	r.tables.publish(1, ro)
 	h.synced()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -147,7 +148,7 @@ func TestTheViewNeverLetsOneAnswerThatTheTableDoesNotAllow(t *testing.T) {
 	h := r.host("h1")
 	h.offer(instance{ID: "old", Service: "hello", Revision: "hello-00001", Group: "g", Address: r.backend(named("old"))}, 4)
 	h.offer(instance{ID: "new", Service: "hello", Revision: "hello-00002", Group: "g", Address: r.backend(named("new"))}, 4)
-	r.tables.publish(1, view.Route{Service: "hello", Splits: []view.Split{{Revision: "hello-00002", Percent: 100, Group: "g", Allowed: []string{"hello-00002"}}}})
+	r.tables.publish(1, routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: "hello-00002", Percent: 100, Group: "g", Allowed: []string{"hello-00002"}}}})
 	h.synced()
 	held.publish(says(1, map[string]int{"old": 1000, "new": 0}))
 	if got := r.answers(20); got["new"] != 20 {
@@ -158,7 +159,7 @@ func TestTheViewNeverLetsOneAnswerThatTheTableDoesNotAllow(t *testing.T) {
 func TestTheViewsOfTheServicesInTheTableAreWanted(t *testing.T) {
 	held := &views{}
 	r := newRig(t, func(c *gateway.Config) { c.Views = held })
-	r.tables.publish(1, route("a", 1), view.Route{Service: "gone", Deleted: true})
+	r.tables.publish(1, route("a", 1), routetable.Route{Service: "gone", Deleted: true})
 	until(t, "the first table is in force", func() bool { return r.g.Serves().Counter == 1 })
 	r.tables.publish(2, route("a", 1), route("b", 1))
 	r.tables.publish(3, route("a", 2), route("b", 1))

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -105,8 +105,8 @@ func (f *follower) hello() (*pb.FollowHello, error) {
 	}
 }
 
-func stateOf(h *pb.FollowHello) service.GatewayState {
-	return service.GatewayState{
+func stateOf(h *pb.FollowHello) routing.GatewayState {
+	return routing.GatewayState{
 		Name: h.GetName(), Session: h.GetSession(), Poll: h.GetPollAddress(), Public: h.GetPublicAddress(),
 		Library:   h.GetLibrary(),
 		Connected: true,

@@ -14,7 +14,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
@@ -25,18 +26,18 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var leader = view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 
-func admitAll(context.Context, service.GatewayState) (view.Epoch, error) { return leader, nil }
+func admitAll(context.Context, routing.GatewayState) (view.Epoch, error) { return leader, nil }
 
-func table(counter uint64, revisions ...string) *view.Table {
-	var routes []view.Route
+func table(counter uint64, revisions ...string) *routetable.Table {
+	var routes []routetable.Route
 	for _, r := range revisions {
 		service := r[:1]
-		routes = append(routes, view.Route{
+		routes = append(routes, routetable.Route{
 			Service: service, Sequence: counter, Hosts: []string{service + ".localhost"},
-			Splits: []view.Split{{Revision: r, Percent: 100, Group: r, Allowed: []string{r}}},
+			Splits: []routetable.Split{{Revision: r, Percent: 100, Group: r, Allowed: []string{r}}},
 		})
 	}
-	return view.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, leader, routes)
+	return routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, leader, routes)
 }
 
 func nameInMetadata(ctx context.Context) (string, error) {
@@ -108,7 +109,7 @@ func (r raw) say(m *pb.FollowRequest) {
 	}
 }
 
-func (r raw) ack(t *view.Table) {
+func (r raw) ack(t *routetable.Table) {
 	r.t.Helper()
 	h := wire.HeldProto(t.Version, t.Digest.String())
 	r.say(&pb.FollowRequest{Message: &pb.FollowRequest_Ack{Ack: &pb.FollowAck{Serves: h, Keeps: h}}})
@@ -137,7 +138,7 @@ func (r raw) welcome() view.Epoch {
 	return wire.Epoch(m.GetWelcome().GetEpoch())
 }
 
-func (r raw) delta() view.Delta {
+func (r raw) delta() routetable.Delta {
 	r.t.Helper()
 	m := r.next()
 	d, err := wire.Delta(m.GetRoutes())

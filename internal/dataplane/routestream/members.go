@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -22,7 +22,7 @@ func (s *Server) replace(f *follower) {
 
 // enter makes an admitted gateway known. It is false when f was replaced or
 // dismissed meanwhile.
-func (s *Server) enter(f *follower, g service.GatewayState, e view.Epoch) bool {
+func (s *Server) enter(f *follower, g routing.GatewayState, e view.Epoch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.streams[f.name] != f || f.ctx.Err() != nil {
@@ -124,7 +124,7 @@ func (s *Server) beat(f *follower, b *pb.FollowBeat) {
 // compareLocked holds what a gateway says that it serves against what was
 // offered under that number. One that asks for everything, as what it holds fits
 // no delta, has found so itself.
-func (s *Server) compareLocked(g *service.GatewayState, was bool) {
+func (s *Server) compareLocked(g *routing.GatewayState, was bool) {
 	g.Drifted = false
 	if s.newest == nil || g.Serves.Zero() || g.Serves.Incarnation != s.newest.Version.Incarnation {
 		return

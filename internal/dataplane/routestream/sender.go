@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -20,7 +21,7 @@ func (f *follower) send(epoch view.Epoch, held *pb.Held) error {
 	}
 	beat := time.NewTicker(f.s.cfg.Beat)
 	defer beat.Stop()
-	var last *view.Table
+	var last *routetable.Table
 	for {
 		t, offered := f.s.next(f)
 		if t != nil && t != last {
@@ -57,7 +58,7 @@ func (f *follower) lastWord() error {
 
 // next is the newest table, recorded as sent before it is: what is sent may
 // arrive although sending it fails. The channel is closed at the next Offer.
-func (s *Server) next(f *follower) (*view.Table, <-chan struct{}) {
+func (s *Server) next(f *follower) (*routetable.Table, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if m := s.members[f.name]; s.newest != nil && m != nil && m.stream == f {
@@ -84,7 +85,7 @@ type frame struct {
 // frame returns the encoded delta to t for a follower: from the table that was
 // last sent to it, or else from what it said that it holds. Where it holds
 // something else than that, it is sent everything.
-func (s *Server) frame(f *follower, last *view.Table, held *pb.Held, t *view.Table) (*grpc.PreparedMsg, error) {
+func (s *Server) frame(f *follower, last *routetable.Table, held *pb.Held, t *routetable.Table) (*grpc.PreparedMsg, error) {
 	switch {
 	case s.drifted(f):
 		last, held = nil, nil
@@ -108,21 +109,21 @@ func (s *Server) frame(f *follower, last *view.Table, held *pb.Held, t *view.Tab
 
 // choose picks the delta that costs least and is sure to fit; what only may
 // fit is checked by the follower's digest, and it then asks for all.
-func choose(last *view.Table, held *pb.Held, t *view.Table) (frameKey, func() view.Delta) {
+func choose(last *routetable.Table, held *pb.Held, t *routetable.Table) (frameKey, func() routetable.Delta) {
 	v := wire.Version(held.GetVersion())
 	switch {
 	case last != nil && last.Version.Against(t.Version) != view.Foreign:
-		return frameKey{last.Version, last.Digest.String(), t.Version}, func() view.Delta { return t.DeltaFrom(last) }
+		return frameKey{last.Version, last.Digest.String(), t.Version}, func() routetable.Delta { return t.DeltaFrom(last) }
 	case last != nil || v.Zero() || v == t.Version || held.GetDigest() == "":
 		return frameKey{to: t.Version}, t.Whole
 	}
 	d := t.Delta(v, true)
-	return frameKey{base: d.Base, to: t.Version}, func() view.Delta { return d }
+	return frameKey{base: d.Base, to: t.Version}, func() routetable.Delta { return d }
 }
 
 // retained finds the table that a follower says it holds; nil when it is not
 // at hand. Who holds the content of t itself needs only the new number.
-func (s *Server) retained(held *pb.Held, t *view.Table) *view.Table {
+func (s *Server) retained(held *pb.Held, t *routetable.Table) *routetable.Table {
 	v, digest := wire.Version(held.GetVersion()), held.GetDigest()
 	if v.Zero() || digest == "" || v.Against(t.Version) == view.Foreign || v.Against(t.Version) == view.Newer {
 		return nil

@@ -18,7 +18,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -29,7 +30,7 @@ type Config struct {
 	// epoch; nothing is sent before it has returned. An error refuses the
 	// gateway with its text; where it has a method Leader() string, that
 	// address is told too.
-	Admit func(ctx context.Context, g service.GatewayState) (view.Epoch, error)
+	Admit func(ctx context.Context, g routing.GatewayState) (view.Epoch, error)
 	// Goodbye ends a membership, durably. An error is told to the gateway,
 	// which stays a member.
 	Goodbye func(ctx context.Context, name string) error
@@ -49,9 +50,9 @@ type Server struct {
 	cfg Config
 
 	mu      sync.Mutex
-	newest  *view.Table
-	recent  []*view.Table // offered lately, the newest is last
-	offered chan struct{} // closed at the next Offer
+	newest  *routetable.Table
+	recent  []*routetable.Table // offered lately, the newest is last
+	offered chan struct{}       // closed at the next Offer
 	frames  map[frameKey]*frame
 	streams map[string]*follower // :: gateway name → its only stream, admitted or not yet
 	members map[string]*member   // :: gateway name → what is known of it
@@ -61,7 +62,7 @@ type Server struct {
 
 // member is one gateway that was admitted.
 type member struct {
-	state  service.GatewayState
+	state  routing.GatewayState
 	stream *follower // that it was admitted on last; says nothing about whether it is open
 	heard  time.Time
 }
@@ -108,7 +109,7 @@ func ServerOptions() []grpc.ServerOption {
 // before, within one incarnation, is ignored, and so is everything between
 // Dismiss and Lead. Who serves other content under t's number is sent t whole,
 // also when t is offered again.
-func (s *Server) Offer(t *view.Table) {
+func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
 		return
 	}
@@ -136,7 +137,7 @@ func (s *Server) Offer(t *view.Table) {
 }
 
 // shared is t, sharing with last what did not change.
-func shared(last, t *view.Table) *view.Table {
+func shared(last, t *routetable.Table) *routetable.Table {
 	if last == nil {
 		return t
 	}
@@ -150,18 +151,18 @@ func shared(last, t *view.Table) *view.Table {
 
 // States returns every gateway that has been admitted, connected or not,
 // ordered by name.
-func (s *Server) States() []service.GatewayState {
+func (s *Server) States() []routing.GatewayState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Clock()
-	out := make([]service.GatewayState, 0, len(s.members))
+	out := make([]routing.GatewayState, 0, len(s.members))
 	for _, m := range s.members {
 		g := m.state
 		g.Refused = maps.Clone(g.Refused)
 		g.Silent = now.Sub(m.heard)
 		out = append(out, g)
 	}
-	slices.SortFunc(out, func(a, b service.GatewayState) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b routing.GatewayState) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 

@@ -16,13 +16,14 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func hello(name string, t *view.Table, digest string) *pb.FollowHello {
+func hello(name string, t *routetable.Table, digest string) *pb.FollowHello {
 	return &pb.FollowHello{Name: name, Session: "s1", Serves: wire.HeldProto(t.Version, digest)}
 }
 
@@ -71,9 +72,9 @@ func TestHelloIsSaidFirstAndOnce(t *testing.T) {
 
 func TestWhoIsCurrentIsSentOnlyTheNewNumber(t *testing.T) {
 	s, c := serve(t, routestream.Config{})
-	held := view.NewTable(view.Version{Incarnation: "i", Epoch: 0, Counter: 1}, view.Epoch{Incarnation: "i"}, table(1, "a-1").Routes())
+	held := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 0, Counter: 1}, view.Epoch{Incarnation: "i"}, table(1, "a-1").Routes())
 	s.Offer(table(5, "a-1"))
-	newest := view.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: 6}, leader, held.Routes())
+	newest := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: 6}, leader, held.Routes())
 	s.Offer(newest)
 	f := follow(t, c, "g", hello("g", held, held.Digest.String()))
 	f.welcome()
@@ -85,12 +86,12 @@ func TestWhoIsCurrentIsSentOnlyTheNewNumber(t *testing.T) {
 func TestWhoIsBehindIsSentOneDeltaFromWhatItHolds(t *testing.T) {
 	s, c := serve(t, routestream.Config{})
 	one, two, three := table(1, "a-1", "b-1", "c-1"), table(2, "a-2", "b-1"), table(3, "a-2", "b-1")
-	for _, t := range []*view.Table{one, two, three} {
+	for _, t := range []*routetable.Table{one, two, three} {
 		s.Offer(t)
 	}
-	ago := view.NewTable(view.Version{Incarnation: "i", Counter: 1}, view.Epoch{Incarnation: "i"}, nil)
+	ago := routetable.NewTable(view.Version{Incarnation: "i", Counter: 1}, view.Epoch{Incarnation: "i"}, nil)
 	for name, c2 := range map[string]struct {
-		of     *view.Table
+		of     *routetable.Table
 		digest string
 		full   bool
 	}{
@@ -132,7 +133,7 @@ func TestAStalledSubscriberNeverDelaysAnotherAndIsSentOneCoalescedDelta(t *testi
 	stalled, other := follow(t, c, "g", nil), follow(t, c, "h", nil)
 	stalled.welcome()
 	other.welcome()
-	var last *view.Table
+	var last *routetable.Table
 	for i := range uint64(100) {
 		last = table(i+1, fmt.Sprintf("a-%d-%s", i, strings.Repeat("x", 32<<10)), "b-1")
 		s.Offer(last)
@@ -141,7 +142,7 @@ func TestAStalledSubscriberNeverDelaysAnotherAndIsSentOneCoalescedDelta(t *testi
 		}
 	}
 	received := 0
-	for d := (view.Delta{}); d.To != last.Version; received++ {
+	for d := (routetable.Delta{}); d.To != last.Version; received++ {
 		d = stalled.delta()
 	}
 	if received >= 100 {
@@ -163,7 +164,7 @@ func TestASecondStreamOfAGatewayReplacesTheFirst(t *testing.T) {
 	}
 	second.delta()
 	second.ack(one)
-	gatewaytest.Await(t, s, "the second is the one that counts", func(m map[string]service.GatewayState) bool {
+	gatewaytest.Await(t, s, "the second is the one that counts", func(m map[string]routing.GatewayState) bool {
 		return m["g"].Session == "s2" && m["g"].Connected && m["g"].Serves == one.Version
 	})
 }
@@ -183,7 +184,7 @@ func TestAStalledStreamIsReplacedToo(t *testing.T) {
 }
 
 func TestARefusalNamesTheLeader(t *testing.T) {
-	_, c := serve(t, routestream.Config{Admit: func(context.Context, service.GatewayState) (view.Epoch, error) {
+	_, c := serve(t, routestream.Config{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
 		return view.Epoch{}, standby{}
 	}})
 	m := follow(t, c, "g", nil).next()
@@ -223,7 +224,7 @@ func TestALeaderThatStandsDownEndsEveryStreamAndForgets(t *testing.T) {
 
 func TestAGatewayAdmittedWhileTheLeaderStandsDownIsNotEntered(t *testing.T) {
 	var s *routestream.Server
-	s, c := serve(t, routestream.Config{Admit: func(context.Context, service.GatewayState) (view.Epoch, error) {
+	s, c := serve(t, routestream.Config{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
 		s.Dismiss("another leads", "")
 		return leader, nil
 	}})
@@ -274,7 +275,7 @@ func TestASilentGatewayStaysKnownAndItsSilenceGrowsUntilItIsHeard(t *testing.T) 
 		t.Errorf("silent: %+v", g)
 	}
 	f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: &pb.FollowBeat{}}})
-	gatewaytest.Await(t, s, "g was heard", func(m map[string]service.GatewayState) bool { return m["g"].Silent == 0 })
+	gatewaytest.Await(t, s, "g was heard", func(m map[string]routing.GatewayState) bool { return m["g"].Silent == 0 })
 }
 
 func TestTheHostsThatPollAGatewayAreKnownByItsBeats(t *testing.T) {
@@ -283,7 +284,7 @@ func TestTheHostsThatPollAGatewayAreKnownByItsBeats(t *testing.T) {
 	f.welcome()
 	for _, hosts := range [][]string{{"a", "b"}, {"b"}, nil} {
 		f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: &pb.FollowBeat{Hosts: hosts}}})
-		gatewaytest.Await(t, s, "its hosts are known", func(m map[string]service.GatewayState) bool { return slices.Equal(m["g"].Polled, hosts) })
+		gatewaytest.Await(t, s, "its hosts are known", func(m map[string]routing.GatewayState) bool { return slices.Equal(m["g"].Polled, hosts) })
 	}
 }
 
@@ -291,7 +292,7 @@ func TestWhatWaitsAtAGatewayIsKnownByItsBeatsAndWakesNobody(t *testing.T) {
 	s, c := serve(t, routestream.Config{})
 	f := follow(t, c, "g", hello("g", table(1, "a-1"), ""))
 	f.welcome()
-	gatewaytest.Await(t, s, "it is known", func(m map[string]service.GatewayState) bool { return m["g"].Connected })
+	gatewaytest.Await(t, s, "it is known", func(m map[string]routing.GatewayState) bool { return m["g"].Connected })
 	changed := s.Changed()
 	for _, n := range []int32{3, 5, 0} {
 		b := &pb.FollowBeat{}
@@ -359,15 +360,15 @@ func TestAnAcknowledgementWakesWhoWaits(t *testing.T) {
 // and waits until all have it.
 func BenchmarkOffer(b *testing.B) {
 	s, c := serve(b, routestream.Config{})
-	routes := make([]view.Route, 1000)
+	routes := make([]routetable.Route, 1000)
 	for i := range routes {
-		routes[i] = view.Route{Service: fmt.Sprintf("service-%d", i), Sequence: 1}
+		routes[i] = routetable.Route{Service: fmt.Sprintf("service-%d", i), Sequence: 1}
 	}
 	counter := uint64(1)
 	offer := func() {
 		counter++
 		routes[7].Sequence = counter
-		s.Offer(view.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, leader, routes))
+		s.Offer(routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, leader, routes))
 	}
 	offer()
 	var followers []raw
@@ -396,7 +397,7 @@ func TestAFollowerThatServesOtherContentIsSentAllOfItWhenTheTableIsOfferedAgain(
 		who.ack(one)
 	}
 	f.ack(table(1, "a-1", "b-9"))
-	gatewaytest.Await(t, s, "it is noticed", func(m map[string]service.GatewayState) bool {
+	gatewaytest.Await(t, s, "it is noticed", func(m map[string]routing.GatewayState) bool {
 		return m["g"].Drifted && m["g"].Drifts == 1 && !m["h"].Drifted
 	})
 	s.Offer(table(1, "a-1", "b-1"))
@@ -407,5 +408,5 @@ func TestAFollowerThatServesOtherContentIsSentAllOfItWhenTheTableIsOfferedAgain(
 		t.Errorf("who agrees was sent %+v", d)
 	}
 	f.ack(one)
-	gatewaytest.Await(t, s, "it has ended", func(m map[string]service.GatewayState) bool { return !m["g"].Drifted && m["g"].Drifts == 1 })
+	gatewaytest.Await(t, s, "it has ended", func(m map[string]routing.GatewayState) bool { return !m["g"].Drifted && m["g"].Drifts == 1 })
 }

@@ -9,16 +9,18 @@ import (
 	"pgregory.net/rapid"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // holder is a client by the rules of package view, as package resolver is one.
 type holder struct {
-	held  *view.HeldService
-	marks view.Marks
-	disk  *view.ServiceSnapshot
-	kept  view.Marks
+	held  *viewcache.HeldService
+	marks fence.Marks
+	disk  *viewcache.ServiceSnapshot
+	kept  fence.Marks
 	tops  map[string]view.Version // :: incarnation → the highest that it took
 }
 
@@ -63,7 +65,7 @@ func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
 			t.Fatal(err)
 		}
 		next, err := h.held.Take(c, at)
-		if errors.Is(err, view.ErrOlderVersion) && before.Incarnation != c.To.Incarnation {
+		if errors.Is(err, fence.ErrOlderVersion) && before.Incarnation != c.To.Incarnation {
 			break // a door of an incarnation that it held once, and knows more of
 		}
 		if err != nil {
@@ -103,7 +105,7 @@ func (h *holder) keep() {
 func (h *holder) restart(at time.Duration) {
 	h.held, h.marks = nil, h.kept
 	if h.disk != nil {
-		h.held = view.RestoreService(*h.disk, at)
+		h.held = viewcache.RestoreService(*h.disk, at)
 	}
 	h.tops = map[string]view.Version{}
 	if v := h.version(); !v.Zero() {

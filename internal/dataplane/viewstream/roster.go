@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -25,7 +25,7 @@ const (
 // ask waits for the rosters of relays.
 type ask struct {
 	from map[*subscriber]bool // who has not answered
-	rows []service.ViewHolder
+	rows []routing.ViewHolder
 	more int
 	lost []string      // who left instead
 	done chan struct{} // closed when nobody is left
@@ -33,7 +33,7 @@ type ask struct {
 
 // Holding says who holds a service's view, and at which version: those here
 // and, by their relays' word, those there.
-func (s *Server) Holding(ctx context.Context, of string, most int) service.Holding {
+func (s *Server) Holding(ctx context.Context, of string, most int) routing.Holding {
 	most = min(cmp.Or(max(most, 0), MostRows), MostRows)
 	out, a, number := s.askRelays(of, most)
 	if a != nil {
@@ -62,7 +62,7 @@ func (s *Server) Holding(ctx context.Context, of string, most int) service.Holdi
 }
 
 // askRelays is what is known here; ask is nil where no relay is to be asked.
-func (s *Server) askRelays(of string, most int) (out service.Holding, a *ask, number uint64) {
+func (s *Server) askRelays(of string, most int) (out routing.Holding, a *ask, number uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out = s.holdingLocked(of, most)
@@ -86,9 +86,9 @@ func (s *Server) askRelays(of string, most int) (out service.Holding, a *ask, nu
 	return out, a, s.asked
 }
 
-func (s *Server) holdingLocked(of string, most int) service.Holding {
+func (s *Server) holdingLocked(of string, most int) routing.Holding {
 	now, at := s.now(), s.cfg.Clock()
-	out := service.Holding{Service: of}
+	out := routing.Holding{Service: of}
 	t := s.topics[of]
 	if t != nil {
 		if t.newest != nil {
@@ -98,7 +98,7 @@ func (s *Server) holdingLocked(of string, most int) service.Holding {
 		out.Callers, out.Refused = all.subscribers, t.refusedLocked(of)
 		for _, v := range all.versions {
 			since, _ := t.ledger.Since(v.number)
-			x := service.VersionHeld{Version: s.version(v.number), Holders: v.count}
+			x := routing.VersionHeld{Version: s.version(v.number), Holders: v.count}
 			if newer := t.newest != nil && v.number.Before(slo.NumberOf(t.newest.Version)); newer {
 				x.Behind = max(now-since, 1)
 			}
@@ -121,8 +121,8 @@ func (s *Server) version(n slo.Number) view.Version {
 	return view.Version{Region: s.region, Incarnation: s.epoch.Incarnation, Epoch: n.Epoch, Counter: n.Counter}
 }
 
-func (s *Server) rowLocked(sub *subscriber, t *topic, h *holding, now time.Duration, at time.Time) service.ViewHolder {
-	out := service.ViewHolder{
+func (s *Server) rowLocked(sub *subscriber, t *topic, h *holding, now time.Duration, at time.Time) routing.ViewHolder {
+	out := routing.ViewHolder{
 		Role: sub.role, Name: sub.name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.applied, Objection: h.objection,
 		Silent: at.Sub(sub.heard), Missing: sub.missing(), Refused: s.refusedLocked(sub, t, h), Away: awayOf(sub.hello.GetAway()),
 		Session: sub.id, Awaited: s.sessions[h.topic.name].awaited(sub.id, now),
@@ -137,7 +137,7 @@ func (s *Server) rowLocked(sub *subscriber, t *topic, h *holding, now time.Durat
 }
 
 // behindFirst are who is behind, the longest first, then all others by name.
-func behindFirst(a, b service.ViewHolder) int {
+func behindFirst(a, b routing.ViewHolder) int {
 	return cmp.Or(cmp.Compare(b.Behind, a.Behind), cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 }
 
@@ -169,7 +169,7 @@ func (s *Server) rosterLocked(sub *subscriber, m *pb.Roster) error {
 	}
 	t := s.topics[m.GetService()]
 	for _, e := range m.GetEntries()[:min(len(m.GetEntries()), MostRows)] {
-		row := service.ViewHolder{
+		row := routing.ViewHolder{
 			Role: e.GetRole(), Name: e.GetName(), Via: sub.name, Library: e.GetLibrary(), Connected: e.GetConnected(),
 			Behind: millis(e.GetBehindMs()), Silent: millis(e.GetSilentMs()), Objection: e.GetObjection(), Missing: e.GetMissing(),
 			Refused: millis(e.GetRefusedMs()), Away: awayOf(e.GetAway()),
@@ -186,7 +186,7 @@ func (s *Server) rosterLocked(sub *subscriber, m *pb.Roster) error {
 	return nil
 }
 
-func awayProto(a *service.Away) *pb.AwayReport {
+func awayProto(a *routing.Away) *pb.AwayReport {
 	if a == nil {
 		return nil
 	}

@@ -6,19 +6,19 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Subscribers are those that are connected, and those that were within an
 // hour, by role and name.
-func (s *Server) Subscribers() []service.Subscriber {
+func (s *Server) Subscribers() []routing.Subscriber {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Clock()
-	out := make([]service.Subscriber, 0, len(s.subscribers))
+	out := make([]routing.Subscriber, 0, len(s.subscribers))
 	for _, sub := range s.subscribers {
-		x := service.Subscriber{
+		x := routing.Subscriber{
 			Role: sub.role, Name: sub.name, Session: sub.hello.GetSession(), Library: sub.hello.GetLibrary(),
 			Connected: sub.open, Silent: now.Sub(sub.heard), Missing: sub.missing(), Views: len(sub.holds),
 		}
@@ -34,17 +34,17 @@ func (s *Server) Subscribers() []service.Subscriber {
 		}
 		out = append(out, x)
 	}
-	slices.SortFunc(out, func(a, b service.Subscriber) int {
+	slices.SortFunc(out, func(a, b routing.Subscriber) int {
 		return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 	})
 	return out
 }
 
-func awayOf(a *pb.AwayReport) *service.Away {
+func awayOf(a *pb.AwayReport) *routing.Away {
 	if a == nil {
 		return nil
 	}
-	return &service.Away{For: millis(a.GetAwayMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
+	return &routing.Away{For: millis(a.GetAwayMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
 }
 
 // Published is the version of a service's newest view; zero is none.
@@ -69,23 +69,23 @@ func (s *Server) Newest(of string) (v *view.Service, age time.Duration) {
 }
 
 // Holders of a service's view, by role and name.
-func (s *Server) Holders(of string) []service.ViewHolder {
+func (s *Server) Holders(of string) []routing.ViewHolder {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.topics[of]
-	var out []service.ViewHolder
+	var out []routing.ViewHolder
 	for _, sub := range s.subscribers {
 		h := sub.holds[of]
 		if h == nil || h.barred && s.refusedLocked(sub, t, h) == 0 {
 			continue
 		}
-		out = append(out, service.ViewHolder{
+		out = append(out, routing.ViewHolder{
 			Refused: s.refusedLocked(sub, t, h),
 			Role:    sub.role, Name: sub.name, Connected: sub.open, Version: h.applied, Objection: h.objection,
 			Current: t != nil && t.newest != nil && t.newest.Version == h.applied,
 		})
 	}
-	slices.SortFunc(out, func(a, b service.ViewHolder) int {
+	slices.SortFunc(out, func(a, b routing.ViewHolder) int {
 		return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 	})
 	return out

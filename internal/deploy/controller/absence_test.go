@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -52,7 +53,7 @@ func (r *rig) known() []string {
 	for _, g := range list[service.Gateway](r, service.KindGateway, "") {
 		out = append(out, "gateway "+g.Name)
 	}
-	for _, h := range list[service.Host](r, service.KindHost, "") {
+	for _, h := range list[workload.Host](r, service.KindHost, "") {
 		out = append(out, "host "+h.Name)
 	}
 	for _, v := range list[service.Revision](r, service.KindRevision, "") {

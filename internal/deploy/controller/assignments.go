@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -61,7 +62,7 @@ func revokedHost(k store.Key) (string, bool) {
 }
 
 // checkAddress prevents a host from redirecting its slots' traffic to another machine.
-func (t *term) checkAddress(recorded, h service.Host) error {
+func (t *term) checkAddress(recorded, h workload.Host) error {
 	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || t.mirror.slotsOn(h.Name) == 0 {
 		return nil
 	}
@@ -76,7 +77,7 @@ func (t *term) checkAddress(recorded, h service.Host) error {
 func (t *term) watchRejected(ctx context.Context) {
 	for pause(ctx, reportWait); ctx.Err() == nil; pause(ctx, reportWait) {
 		var hosts []string
-		rejected := map[string][]service.Instance{}
+		rejected := map[string][]workload.Instance{}
 		for _, h := range t.c.cfg.Hosts.States() {
 			if !h.Connected || len(h.Rejected) == 0 {
 				continue
@@ -96,16 +97,16 @@ func (t *term) watchRejected(ctx context.Context) {
 	}
 }
 
-func (t *term) stopRejected(ctx context.Context, byService map[string][]service.Instance) {
+func (t *term) stopRejected(ctx context.Context, byService map[string][]workload.Instance) {
 	ctx, cancel := context.WithTimeout(ctx, reportWait)
 	defer cancel()
 	w := t.world()
 	w.Of = byService
-	var strays []service.Instance
+	var strays []workload.Instance
 	for name := range byService {
 		strays = append(strays, t.mirror.snapshot(name).Strays(w)...)
 	}
-	err := each(strays, func(i service.Instance) error {
+	err := each(strays, func(i workload.Instance) error {
 		stop := service.Stop{Slot: i.Slot, Minted: i.Minted, Reason: "no valid assignment"}
 		return t.c.cfg.Hosts.Stop(ctx, t.led.Epoch(), i.Host, stop)
 	})

@@ -10,6 +10,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -17,15 +21,15 @@ import (
 
 // still is a world in which nothing changes.
 type still struct {
-	hosts    []service.HostState
-	gateways []service.GatewayState
+	hosts    []workload.HostState
+	gateways []routing.GatewayState
 	never    chan struct{}
 }
 
 type stillHosts struct{ *still }
 
-func (s stillHosts) States() []service.HostState { return s.hosts }
-func (s stillHosts) Changed() <-chan struct{}    { return s.never }
+func (s stillHosts) States() []workload.HostState { return s.hosts }
+func (s stillHosts) Changed() <-chan struct{}     { return s.never }
 func (s stillHosts) Prepare(context.Context, view.Epoch, string, string, service.Template) error {
 	return nil
 }
@@ -38,15 +42,15 @@ func (s stillHosts) Release(context.Context, view.Epoch, string, service.Release
 
 type stillGateways struct{ *still }
 
-func (s stillGateways) Offer(*view.Table)              {}
-func (s stillGateways) States() []service.GatewayState { return s.gateways }
+func (s stillGateways) Offer(*routetable.Table)        {}
+func (s stillGateways) States() []routing.GatewayState { return s.gateways }
 func (s stillGateways) Changed() <-chan struct{}       { return s.never }
 
 // steadyTerm is a leader of n services of which each serves, with 20 sagas and
 // 100 events of history.
 func steadyTerm(tb testing.TB, n int) *term {
 	tb.Helper()
-	w := &still{never: make(chan struct{}), hosts: []service.HostState{{Host: service.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
+	w := &still{never: make(chan struct{}), hosts: []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
 	c := New(Config{Store: memory.Open(memory.Options{}), Hosts: stillHosts{w}, Gateways: stillGateways{w}, Logger: slog.New(slog.DiscardHandler)})
 	m := newMirror(c.cfg.DigestKey)
 	var docs []store.Document
@@ -63,7 +67,7 @@ func steadyTerm(tb testing.TB, n int) *term {
 		rev := service.Revision{
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, Digest: template.Digest(c.cfg.DigestKey),
 			State: service.RevisionServing, Template: template, Generation: 1, NextIndex: 1,
-			Slots: []service.Slot{{ID: service.SlotID(service.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
+			Slots: []service.Slot{{ID: workload.SlotID(service.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
 		}
 		d := service.Desired{Service: name, Generation: 1, Template: template, Instances: 1}
 		cat := service.Catalog{
@@ -80,15 +84,15 @@ func steadyTerm(tb testing.TB, n int) *term {
 			add(service.KindSaga, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})
 		}
 		for k := range 100 {
-			add(service.KindEvent, fmt.Sprintf("%s.%05d", name, k), service.Event{Service: name})
+			add(event.KindEvent, fmt.Sprintf("%s.%05d", name, k), event.Event{Service: name})
 		}
-		w.hosts[0].Instances = append(w.hosts[0].Instances, service.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: service.InstanceLive})
+		w.hosts[0].Instances = append(w.hosts[0].Instances, workload.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: workload.InstanceLive})
 	}
 	for i := range 3 {
 		g := fmt.Sprintf("g%d", i)
 		v := view.Version{Incarnation: c.cfg.Store.Incarnation(), Epoch: 1, Counter: uint64(len(docs))}
 		add(service.KindGateway, g, service.Gateway{Name: g, Serves: v, Keeps: v})
-		w.gateways = append(w.gateways, service.GatewayState{Name: g, Connected: true, Serves: v, Keeps: v})
+		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serves: v, Keeps: v})
 	}
 	m.load(docs, uint64(len(docs)))
 	t := &term{

@@ -3,6 +3,7 @@ package controller
 import (
 	"context"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -16,7 +17,7 @@ type Lead interface {
 	// this control leads still.
 	Commit(ctx context.Context, writes []store.Write) error
 	// Routes that are published, and the sequence of the last change of any.
-	Routes() ([]view.Route, uint64)
+	Routes() ([]routetable.Route, uint64)
 	// RoutesChanged is closed at the next change of any of them.
 	RoutesChanged() <-chan struct{}
 	// Sequence returns a store sequence that advances whenever a document of one of the kinds
@@ -51,7 +52,7 @@ func (b beside) Commit(ctx context.Context, writes []store.Write) error {
 }
 
 // Routes implements Lead.
-func (b beside) Routes() ([]view.Route, uint64) { return b.t.mirror.fold() }
+func (b beside) Routes() ([]routetable.Route, uint64) { return b.t.mirror.fold() }
 
 // RoutesChanged implements Lead.
 func (b beside) RoutesChanged() <-chan struct{} { return b.t.mirror.routesChanged() }

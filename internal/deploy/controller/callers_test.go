@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // called is a region whose service hello has n instances of its first revision,
@@ -33,7 +34,7 @@ const web = "1 caller (service/web)"
 
 func (r *rig) runningOf(revision string) (n int) {
 	for _, i := range r.hosts.Running() {
-		if i.Revision == revision && i.State == service.InstanceLive {
+		if i.Revision == revision && i.State == workload.InstanceLive {
 			n++
 		}
 	}
@@ -73,7 +74,7 @@ func TestARestartInItsSlotEndsTheOldProcessOnlyOnceCallersHaveAcknowledged(t *te
 	called(t, 2, func(r *rig, c *running, p *pickers) {
 		old := r.live("hello-00001")
 		lives := func(id string) bool {
-			return slices.ContainsFunc(r.live("hello-00001"), func(i service.Instance) bool { return i.ID == id })
+			return slices.ContainsFunc(r.live("hello-00001"), func(i workload.Instance) bool { return i.ID == id })
 		}
 		r.write("hello", func(d *service.Desired) { d.Round++ })
 		r.within(10*time.Second, "a stop waits for the caller", func() bool { return waits(c) == web })

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -270,7 +271,7 @@ func (w *watch) ready(slots []service.Slot, world *service.World) (n int, again 
 	return n, again
 }
 
-func (w *watch) believes(s service.Slot, i service.Instance) bool {
+func (w *watch) believes(s service.Slot, i workload.Instance) bool {
 	if w.believed == nil {
 		return true
 	}
@@ -283,13 +284,13 @@ func (w *watch) believes(s service.Slot, i service.Instance) bool {
 }
 
 // liveIn is the slot's live instance of the round or a later one.
-func liveIn(list []service.Instance, host string, round int32) (service.Instance, bool) {
+func liveIn(list []workload.Instance, host string, round int32) (workload.Instance, bool) {
 	for _, i := range list {
-		if i.State == service.InstanceLive && i.Host == host && i.Round >= round {
+		if i.State == workload.InstanceLive && i.Host == host && i.Round >= round {
 			return i, true
 		}
 	}
-	return service.Instance{}, false
+	return workload.Instance{}, false
 }
 
 // awaitReady waits until every slot is ready, or says why one is not.
@@ -339,7 +340,7 @@ func (w *watch) fatal(slots []service.Slot, world *service.World) error {
 }
 
 func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
-	replaced := func(i service.Instance) bool { return i.Round < w.round }
+	replaced := func(i workload.Instance) bool { return i.Round < w.round }
 	i, ok := newest(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
 	if !ok {
 		return nil
@@ -350,7 +351,7 @@ func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
 		w.firstRestarts[s.ID] = i.Restarts
 	}
 	exits, last := i.Restarts-w.firstRestarts[s.ID], i.Before
-	if i.State == service.InstanceExited {
+	if i.State == workload.InstanceExited {
 		exits, last = exits+1, i.Detail
 		if at, seen := w.exitedAt[i.ID]; !seen {
 			w.exitedAt[i.ID] = time.Now()
@@ -410,14 +411,14 @@ func (w *watch) slotNotReady(s service.Slot, world *service.World, reason string
 }
 
 // newest is the instance that says most: the last process of the slot.
-func newest(list []service.Instance) (service.Instance, bool) {
+func newest(list []workload.Instance) (workload.Instance, bool) {
 	if len(list) == 0 {
-		return service.Instance{}, false
+		return workload.Instance{}, false
 	}
-	return slices.MaxFunc(list, func(a, b service.Instance) int { return a.Restarts - b.Restarts }), true
+	return slices.MaxFunc(list, func(a, b workload.Instance) int { return a.Restarts - b.Restarts }), true
 }
 
-func describe(s service.Slot, i service.Instance) string {
+func describe(s service.Slot, i workload.Instance) string {
 	text := fmt.Sprintf("instance %s in slot %s on host %s is %s", i.ID, s.ID, s.Host, i.State)
 	if i.Restarts > 0 {
 		text += fmt.Sprintf(" after %d restarts", i.Restarts)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // deploy makes one revision serve.
@@ -205,10 +205,10 @@ func (j *job) stillReady(_ context.Context, r *saga.Run) (bool, error) {
 
 // wanted is what the catalog is to say once the run's revision is the latest,
 // and the route that says the same to gateways.
-func (j *job) wanted(s *service.Snapshot, latest string) ([]service.CatalogPart, view.Route, error) {
+func (j *job) wanted(s *service.Snapshot, latest string) ([]service.CatalogPart, routetable.Route, error) {
 	parts, err := s.Parts(latest)
 	if err != nil {
-		return nil, view.Route{}, err
+		return nil, routetable.Route{}, err
 	}
 	return parts, s.PlanRoutes(parts, s.Asks(latest).HostsOf()), nil
 }
@@ -246,7 +246,7 @@ func (j *job) routesStand(_ context.Context, r *saga.Run) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return s.Routes.Exists() && service.SamePlan(s.Routes.Value.Plan, plan), nil
+	return s.Routes.Exists() && routetable.SamePlan(s.Routes.Value.Plan, plan), nil
 }
 
 // finalize records what is published. Where something else is published by
@@ -257,7 +257,7 @@ func (j *job) finalize(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !service.SamePlan(s.Routes.Value.Plan, plan) {
+	if !routetable.SamePlan(s.Routes.Value.Plan, plan) {
 		if err := j.publish(ctx, r, plan); err != nil {
 			return err
 		}

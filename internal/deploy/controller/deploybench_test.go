@@ -10,6 +10,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -30,13 +32,13 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 	defer gateways.Close()
 	var c *controller.Control
 	made := make(chan struct{})
-	port := gateways.Attach(gatewaytest.PortConfig{Admit: func(ctx context.Context, g service.GatewayState) (view.Epoch, error) {
+	port := gateways.Attach(gatewaytest.PortConfig{Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 		<-made
 		return c.AdmitGateway(ctx, g)
 	}})
 	defer port.Close()
 	c = controller.New(controller.Config{
-		Store: s, Hosts: hosttest.NewSim(service.Host{Name: "a", Zone: "z"}), Gateways: port, LockIsLease: true, Dwell: dwell,
+		Store: s, Hosts: hosttest.NewSim(workload.Host{Name: "a", Zone: "z"}), Gateways: port, LockIsLease: true, Dwell: dwell,
 	})
 	close(made)
 	ctx, cancel := context.WithCancel(b.Context())

@@ -23,6 +23,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -94,7 +97,7 @@ func TestMirror_LastChangeIgnoresOtherKinds(t *testing.T) {
 	m := newMirror("")
 	expect := func(want uint64) {
 		t.Helper()
-		if got := m.lastChange([]string{service.KindContract, service.KindGovernance}); got != want {
+		if got := m.lastChange([]string{engine.KindContract, engine.KindGovernance}); got != want {
 			t.Errorf("lastChange = %d, want %d", got, want)
 		}
 	}
@@ -103,9 +106,9 @@ func TestMirror_LastChangeIgnoresOtherKinds(t *testing.T) {
 		m.absorb(store.Commit{Sequence: sequence, Changes: []store.Change{change}})
 	}
 	m.load(nil, 1)
-	remove(2, service.KindTransition)
+	remove(2, engine.KindTransition)
 	expect(1)
-	remove(3, service.KindGovernance)
+	remove(3, engine.KindGovernance)
 	expect(3)
 	m.load(nil, 9) // commits may have been missed
 	expect(9)
@@ -157,7 +160,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 		PeerName: func(ctx context.Context) (string, error) {
 			return fmt.Sprint(ctx.Value(tickHostKey{})), nil
 		},
-		Admit: func(context.Context, service.Host, view.Epoch) (view.Epoch, error) {
+		Admit: func(context.Context, workload.Host, view.Epoch) (view.Epoch, error) {
 			return f.lead.Epoch(), nil
 		},
 	})
@@ -199,7 +202,7 @@ func (f *tickFleet) must(err error) {
 func (f *tickFleet) populate(instances int) (writes []store.Write) {
 	add := func(kind, name string, v any) { writes = append(writes, put(key(kind, name), 0, v)) }
 	for i := range instances / instancesPerHost {
-		h := service.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", i%3)}
+		h := workload.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", i%3)}
 		ctx := context.WithValue(f.tb.Context(), tickHostKey{}, h.Name)
 		f.hosts = append(f.hosts, &tickHost{Host: h, ctx: ctx, in: make(chan *pb.AttachRequest)})
 		add(service.KindHost, h.Name, h)
@@ -212,22 +215,22 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
 		}
 		for i := s; i < instances; i += len(f.clients) {
-			h, slot := f.hosts[i/instancesPerHost], service.SlotID(rev.Name, rev.NextIndex)
+			h, slot := f.hosts[i/instancesPerHost], workload.SlotID(rev.Name, rev.NextIndex)
 			rev.NextIndex++
 			rev.Slots = append(rev.Slots, service.Slot{ID: slot, Host: h.Name, Zone: h.Zone})
 			f.instances[i] = &pb.InstanceReport{
 				Id: fmt.Sprintf("%026d", i), Service: name, Revision: rev.Name, Slot: slot,
-				Address: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), State: string(service.InstanceLive),
+				Address: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), State: string(workload.InstanceLive),
 			}
 			c.outcomes = append(c.outcomes, engine.Outcome{Instance: f.instances[i].GetId(), OK: 20})
 		}
-		split := view.Split{Revision: rev.Name, Percent: 100, Group: rev.Name, Allowed: []string{rev.Name}}
-		route := view.Route{Service: name, Splits: []view.Split{split}}
+		split := routetable.Split{Revision: rev.Name, Percent: 100, Group: rev.Name, Allowed: []string{rev.Name}}
+		route := routetable.Route{Service: name, Splits: []routetable.Split{split}}
 		add(service.KindDesired, name, service.Desired{Service: name, Generation: 1})
 		add(service.KindRevision, rev.Name, rev)
 		add(service.KindRoutes, name, service.Routes{Service: name, Plan: route})
-		add(service.KindContract, name, engine.DefaultContract())
-		add(service.KindGovernance, name, service.DefaultPolicy())
+		add(engine.KindContract, name, engine.DefaultContract())
+		add(engine.KindGovernance, name, policy.DefaultPolicy())
 	}
 	return writes
 }
@@ -366,7 +369,7 @@ type tickHostKey struct{}
 // tickHost is a host's attach stream without the transport.
 type tickHost struct {
 	grpc.ServerStream
-	service.Host
+	workload.Host
 	ctx context.Context
 	in  chan *pb.AttachRequest
 }

@@ -8,8 +8,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 const toNobody = `{"service":"hello","plan":{"service":"hello","hosts":["hello.localhost"],"splits":[{"revision":"hello-00009","percent":100,"group":"hello-00009","allowed":["hello-00009"]}]}}`
@@ -62,7 +62,7 @@ type offers struct {
 	all []string
 }
 
-func (o *offers) Offer(t *view.Table) {
+func (o *offers) Offer(t *routetable.Table) {
 	to := "nowhere"
 	if r, _ := t.Route("hello"); len(r.Splits) == 1 {
 		to = r.Splits[0].Revision

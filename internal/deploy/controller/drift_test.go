@@ -9,13 +9,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // elsewhere leads the route to another revision.
-func elsewhere(revision string) func(view.Route) view.Route {
-	return func(r view.Route) view.Route {
-		r.Splits = []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}
+func elsewhere(revision string) func(routetable.Route) routetable.Route {
+	return func(r routetable.Route) routetable.Route {
+		r.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}
 		return r
 	}
 }

@@ -7,8 +7,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // edit is a set of snapshots being replaced.
@@ -24,7 +26,7 @@ func (m *mirror) editLocked(before map[string]*service.Snapshot) *edit {
 }
 
 // lastRoutes is the plan that was read last of a service's routes; nil is none.
-func (e *edit) lastRoutes(name string) *view.Route {
+func (e *edit) lastRoutes(name string) *routetable.Route {
 	switch s := e.before[name]; {
 	case s == nil:
 		return nil
@@ -70,7 +72,7 @@ func ownerOf(k store.Key) string {
 	switch k.Kind {
 	case service.KindDesired, service.KindCatalog, service.KindRoutes:
 		return k.Name
-	case service.KindSaga, service.KindEvent:
+	case service.KindSaga, event.KindEvent:
 		return saga.OwnerOf(k.Name)
 	case service.KindRevision:
 		if i := strings.LastIndexByte(k.Name, '-'); i > 0 {
@@ -109,7 +111,7 @@ func (e *edit) put(d store.Document) {
 			s := e.of(owner)
 			s.Sagas = insert(s.Sagas, v, func(a, b service.Doc[saga.Record]) int { return strings.Compare(a.Value.ID, b.Value.ID) })
 		}
-	case service.KindEvent:
+	case event.KindEvent:
 		s := e.of(owner)
 		s.Events = insert(s.Events, service.Doc[string]{Value: d.Name, Version: d.Version}, byValue)
 	default:
@@ -137,7 +139,7 @@ func (e *edit) putOther(d store.Document) {
 			e.m.revokedHosts[host] = true
 		}
 	case service.KindHost:
-		if v, ok := read[service.Host](e, d, ""); ok {
+		if v, ok := read[workload.Host](e, d, ""); ok {
 			e.m.hosts[d.Name] = v
 		}
 	}
@@ -191,7 +193,7 @@ func dropFrom(s *service.Snapshot, k store.Key) {
 		s.Revisions = slices.DeleteFunc(s.Revisions, func(d service.Doc[service.Revision]) bool { return d.Value.Name == k.Name })
 	case service.KindSaga:
 		s.Sagas = slices.DeleteFunc(s.Sagas, func(d service.Doc[saga.Record]) bool { return d.Value.ID == k.Name })
-	case service.KindEvent:
+	case event.KindEvent:
 		s.Events = slices.DeleteFunc(s.Events, func(d service.Doc[string]) bool { return d.Value == k.Name })
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // leaving gateways are forgotten when the leader turns, as by the real port. Who
@@ -18,7 +18,7 @@ type leaving struct {
 	ends, turned chan struct{}
 }
 
-func (g *leaving) States() []service.GatewayState {
+func (g *leaving) States() []routing.GatewayState {
 	select {
 	case <-g.ends:
 		<-g.turned

@@ -6,13 +6,14 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // ends are the events that tell of processes which ended by themselves.
 func (r *rig) ends(name string) []string {
 	var out []string
-	for _, e := range list[service.Event](r, service.KindEvent, name) {
+	for _, e := range list[event.Event](r, event.KindEvent, name) {
 		if e.Kind == "instance" {
 			out = append(out, e.Text)
 		}

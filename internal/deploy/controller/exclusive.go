@@ -10,7 +10,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // An exclusive handover: a hold is published and acknowledged by every known
@@ -60,7 +61,7 @@ func (j *job) others(name string) []string {
 
 // giveWay stops whatever runs beside the named revision, under a hold of the
 // plan that leads to it.
-func (j *job) giveWay(ctx context.Context, r *saga.Run, name string, plan view.Route) error {
+func (j *job) giveWay(ctx context.Context, r *saga.Run, name string, plan routetable.Route) error {
 	if len(j.others(name)) == 0 {
 		return nil
 	}
@@ -73,7 +74,7 @@ func (j *job) giveWay(ctx context.Context, r *saga.Run, name string, plan view.R
 
 // queueRequests publishes plan with requests queued and waits for every gateway to acknowledge it.
 // It first checks that all revisions except keep can be stopped.
-func (j *job) queueRequests(ctx context.Context, r *saga.Run, keep string, plan view.Route) error {
+func (j *job) queueRequests(ctx context.Context, r *saga.Run, keep string, plan routetable.Route) error {
 	if err := j.awaitAllReports(ctx, r); err != nil {
 		return err
 	}
@@ -172,7 +173,7 @@ func (j *job) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Rev
 // awaitExit waits for rev's predecessors to exit, and stops those that belong to no slot.
 func (j *job) awaitExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	limit := j.stopWithin("")
-	var left []service.Instance
+	var left []workload.Instance
 	var lastStop time.Time
 	err := j.await(ctx, r, limit, func() (bool, time.Duration, error) {
 		w := j.world()
@@ -248,7 +249,7 @@ func (j *job) giveBack(ctx context.Context, r *saga.Run, reason string) error {
 		return j.putBack(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
-	changed := !service.SamePlan(s.Routes.Value.Plan, s.CatalogRoutes())
+	changed := !routetable.SamePlan(s.Routes.Value.Plan, s.CatalogRoutes())
 	if changed && !j.bears(service.CatalogPart{Revision: lead, Percent: 100}) {
 		placed, err := j.startLead(ctx, lead, reason)
 		if err != nil {
@@ -277,7 +278,7 @@ func (j *job) giveBack(ctx context.Context, r *saga.Run, reason string) error {
 func (j *job) startLead(ctx context.Context, lead, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := j.snapshot()
-	if hold := service.Held(s.CatalogRoutes()); !service.SamePlan(s.Routes.Value.Plan, hold) {
+	if hold := service.Held(s.CatalogRoutes()); !routetable.SamePlan(s.Routes.Value.Plan, hold) {
 		if _, err := j.apply(ctx, essential{}, j.routesWrite(s, hold, "", reason), checkDoc(service.KindCatalog, j.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot hold requests: %w", err)
 		}
@@ -338,7 +339,7 @@ func (j *job) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc
 func (j *job) endHold(ctx context.Context, r *saga.Run) error {
 	s := j.snapshot()
 	want := s.CatalogRoutes()
-	if s.Routes.Value.Saga != r.Record.ID || service.SamePlan(s.Routes.Value.Plan, want) {
+	if s.Routes.Value.Saga != r.Record.ID || routetable.SamePlan(s.Routes.Value.Plan, want) {
 		return nil
 	}
 	if err := j.publish(ctx, r, want); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -43,7 +44,7 @@ func (r *rig) startExclusive(n int) *running {
 func (r *rig) forbidOverlap(n int) (stop func()) {
 	return r.follow(func() {
 		all := r.hosts.Running()
-		mixed := slices.ContainsFunc(all, func(i service.Instance) bool {
+		mixed := slices.ContainsFunc(all, func(i workload.Instance) bool {
 			return i.Revision != all[0].Revision || i.Round != all[0].Round
 		})
 		if (mixed || len(all) > n) && !r.t.Failed() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -184,7 +185,7 @@ func TestAnExclusiveHandoverDoesNotBeginWhileAGatewayIsBehindAndNamesIt(t *testi
 		first := r.live("hello-00001")[0].ID
 		r.swap("hello", "two")
 		r.within(time.Minute, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		for _, e := range list[service.Event](r, service.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
 			if strings.Contains(e.Text, "held:") {
 				t.Errorf("it began: %s", e.Text)
 			}
@@ -215,7 +216,7 @@ func TestAnExclusiveHandoverDoesNotBeginWhileAHostThatMayRunTheOldOneIsAwayAndNa
 		alone, one := r.oneAtATime("hello"), r.watched("hello", "g1")
 		r.swap("hello", "two")
 		time.Sleep(time.Minute)
-		for _, e := range list[service.Event](r, service.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
 			if strings.Contains(e.Text, "held:") {
 				t.Errorf("it began: %s", e.Text)
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -159,7 +160,7 @@ func (n journal) Save(ctx context.Context, r saga.Record, version uint64, staged
 func withoutEvents(staged []any) []any {
 	var out []any
 	for _, x := range staged {
-		if w, ok := x.(store.Write); ok && w.Kind == service.KindEvent && !w.Delete {
+		if w, ok := x.(store.Write); ok && w.Kind == event.KindEvent && !w.Delete {
 			continue
 		}
 		out = append(out, x)
@@ -210,9 +211,9 @@ func told(before, after saga.Record) []string {
 
 // event is the write of one line of the service's history.
 func (j *job) event(r saga.Record, kind, text string) store.Write {
-	e := service.Event{
+	e := event.Event{
 		Service: j.service, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind, Text: text,
 	}
-	return put(key(service.KindEvent, j.service+"."+j.c.mint()), 0, e)
+	return put(key(event.KindEvent, j.service+"."+j.c.mint()), 0, e)
 }

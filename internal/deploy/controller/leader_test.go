@@ -11,6 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -125,7 +127,7 @@ func TestALeaderThatSleptAndWasSucceededIsNotObeyed(t *testing.T) {
 		if !a.Leading() {
 			t.Fatal("the first was to believe that it leads")
 		}
-		if _, err := a.AdmitHost(r.t.Context(), service.Host{Name: "z", Zone: "z"}, view.Epoch{}); err == nil {
+		if _, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "z", Zone: "z"}, view.Epoch{}); err == nil {
 			t.Error("the sleeper's write was taken by the store")
 		}
 		r.within(5*time.Second, "gateways know the second", func() bool {
@@ -168,7 +170,7 @@ func TestALeaderThatSleptAndWasSucceededIsNotObeyed(t *testing.T) {
 func (r *rig) runsOn(host, slot string) bool {
 	for _, h := range r.hosts.States() {
 		for _, i := range h.Instances {
-			if h.Name == host && i.Slot == slot && i.State != service.InstanceExited {
+			if h.Name == host && i.Slot == slot && i.State != workload.InstanceExited {
 				return true
 			}
 		}
@@ -192,7 +194,7 @@ func TestALeaderShownAHigherEpochAlarmsAndTakesTheNextAbove(t *testing.T) {
 		r.within(time.Second, "it leads", a.Leading)
 		r.deploy("hello", "one")
 		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
-		e, err := a.AdmitHost(r.t.Context(), service.Host{Name: "c", Zone: "z3"}, kept)
+		e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, kept)
 		if err != nil || e.Number != 8 {
 			t.Fatalf("AdmitHost: %v, %v", e, err)
 		}
@@ -200,15 +202,15 @@ func TestALeaderShownAHigherEpochAlarmsAndTakesTheNextAbove(t *testing.T) {
 			t.Errorf("alarms: %q", a.Alarms())
 		}
 		rival := view.Epoch{Incarnation: r.store.Incarnation(), Number: 8, Nonce: "a rival's"}
-		if e, err := a.AdmitHost(r.t.Context(), service.Host{Name: "c", Zone: "z3"}, rival); err != nil || e.Number != 9 {
+		if e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, rival); err != nil || e.Number != 9 {
 			t.Errorf("AdmitHost of a rival's: %v, %v", e, err)
 		}
 		foreign := view.Epoch{Incarnation: "elsewhere", Number: 70, Nonce: "x"}
-		if e, err := a.AdmitHost(r.t.Context(), service.Host{Name: "d", Zone: "z3"}, foreign); err != nil || e.Number != 9 {
+		if e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "d", Zone: "z3"}, foreign); err != nil || e.Number != 9 {
 			t.Errorf("AdmitHost of another incarnation's: %v, %v", e, err)
 		}
 		damaged := view.Epoch{Incarnation: r.store.Incarnation(), Number: 1<<64 - 1, Nonce: "x"}
-		if _, err := a.AdmitHost(r.t.Context(), service.Host{Name: "e", Zone: "z3"}, damaged); !errors.Is(err, errcode.Invalid) || a.Epoch().Number != 9 {
+		if _, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "e", Zone: "z3"}, damaged); !errors.Is(err, errcode.Invalid) || a.Epoch().Number != 9 {
 			t.Errorf("AdmitHost of the last number that there is: %v, and it leads with %d", err, a.Epoch().Number)
 		}
 		// What was in flight goes on.
@@ -221,10 +223,10 @@ func TestWhoDoesNotLeadAdmitsNobody(t *testing.T) {
 	if c.Leading() || !c.Epoch().Zero() || c.NeedsOperator("x") != "" {
 		t.Error("it leads")
 	}
-	if _, err := c.AdmitGateway(t.Context(), service.GatewayState{Name: "g"}); err == nil {
+	if _, err := c.AdmitGateway(t.Context(), routing.GatewayState{Name: "g"}); err == nil {
 		t.Error("a gateway was admitted")
 	}
-	if _, err := c.AdmitHost(t.Context(), service.Host{Name: "h"}, view.Epoch{}); err == nil {
+	if _, err := c.AdmitHost(t.Context(), workload.Host{Name: "h"}, view.Epoch{}); err == nil {
 		t.Error("a host was admitted")
 	}
 	if c.GatewayGoodbye(t.Context(), "g") == nil || c.RetireGateway(t.Context(), "g") == nil {

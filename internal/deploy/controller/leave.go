@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // watchHosts notices at once which hosts leave, have left or take no more
@@ -33,7 +34,7 @@ func (t *term) watchHosts(ctx context.Context) {
 }
 
 // whatHostsTake tells apart what hosts say of what they take.
-func whatHostsTake(states []service.HostState) string {
+func whatHostsTake(states []workload.HostState) string {
 	var b strings.Builder
 	for _, h := range states {
 		if h.Leaving || h.Left || h.Refuses != "" {
@@ -45,7 +46,7 @@ func whatHostsTake(states []service.HostState) string {
 
 // letGo lets hosts end that leave and run nothing any more, or whose
 // instances nothing else can take.
-func (t *term) letGo(ctx context.Context, states []service.HostState) {
+func (t *term) letGo(ctx context.Context, states []workload.HostState) {
 	for _, h := range states {
 		if !h.Leaving || !h.Connected {
 			continue
@@ -64,7 +65,7 @@ func (t *term) letGo(ctx context.Context, states []service.HostState) {
 }
 
 // mayLeave says whether a host that leaves may end, and why.
-func (t *term) mayLeave(h service.HostState) (service.Release, bool) {
+func (t *term) mayLeave(h workload.HostState) (service.Release, bool) {
 	if !h.Reported {
 		return service.Release{}, false
 	}

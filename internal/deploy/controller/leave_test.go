@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -225,7 +226,7 @@ func TestAHostThatIsToBeDrainedIsEmptiedAndGetsNothingUntilItIsUndrainedByAnyLea
 			}
 		}
 		r.within(atOnce, "nothing runs there", func() bool {
-			return r.liveOn("a", "hello-00001") == 2 && !slices.ContainsFunc(r.hosts.Running(), func(i service.Instance) bool { return i.Host == "b" })
+			return r.liveOn("a", "hello-00001") == 2 && !slices.ContainsFunc(r.hosts.Running(), func(i workload.Instance) bool { return i.Host == "b" })
 		})
 		c.stop()
 		c = r.start(options{})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -204,7 +205,7 @@ func TestADocumentWrittenDuringATeardownOfALongHistorySurvivesIt(t *testing.T) {
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		for i := range 500 {
-			r.put(store.Key{Kind: service.KindEvent, Name: fmt.Sprintf("hello.0%025d", i)}, 0, service.Event{Service: "hello", Text: "padding"})
+			r.put(store.Key{Kind: event.KindEvent, Name: fmt.Sprintf("hello.0%025d", i)}, 0, event.Event{Service: "hello", Text: "padding"})
 		}
 		r.delete("hello")
 		r.within(60*time.Second, "the newer document is applied", func() bool {
@@ -235,7 +236,7 @@ func TestThirtyDeploysLeaveABoundedNumberOfRecords(t *testing.T) {
 		time.Sleep(time.Minute)
 		stop()
 		revs, sagas := list[service.Revision](r, service.KindRevision, "hello"), list[saga.Record](r, service.KindSaga, "hello")
-		events := list[service.Event](r, service.KindEvent, "hello")
+		events := list[event.Event](r, event.KindEvent, "hello")
 		if len(revs) > 26 || len(sagas) > 26 || len(events) > 550 {
 			t.Errorf("%d revisions, %d sagas, %d events", len(revs), len(sagas), len(events))
 		}

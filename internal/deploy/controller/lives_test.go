@@ -6,13 +6,14 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // ofLife are the running processes of one life of a revision's name.
-func (r *rig) ofLife(minted string) []service.Instance {
-	return slices.DeleteFunc(r.hosts.Running(), func(i service.Instance) bool { return i.Minted != minted })
+func (r *rig) ofLife(minted string) []workload.Instance {
+	return slices.DeleteFunc(r.hosts.Running(), func(i workload.Instance) bool { return i.Minted != minted })
 }
 
 // answersNobody fails the test when, until the returned function is called,
@@ -24,7 +25,7 @@ func (r *rig) answersNobody(service, gateway, minted string) (stop func()) {
 		for {
 			route, _ := r.gateways.Gateway(gateway).Table().Route(service)
 			for _, i := range r.ofLife(minted) {
-				if slices.ContainsFunc(route.Splits, func(s view.Split) bool { return !s.Hold && s.Allows(i.Revision, i.Minted) }) {
+				if slices.ContainsFunc(route.Splits, func(s routetable.Split) bool { return !s.Hold && s.Allows(i.Revision, i.Minted) }) {
 					r.t.Errorf("%s of the earlier life is leased to at %s", i.Slot, time.Now().Format(time.StampMilli))
 					return
 				}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -116,7 +118,7 @@ func TestTheAlarmOfAStoreOlderThanTheWorldEndsWhenEveryGatewayFollowsAndTheHisto
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.gateways.Gateway("g2").Cut()
 		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
-		if _, err := c.AdmitHost(r.t.Context(), service.Host{Name: "c", Zone: "z3"}, kept); err != nil {
+		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, kept); err != nil {
 			t.Fatal(err)
 		}
 		older := func() bool { return strings.Contains(strings.Join(c.Alarms(), ";"), "older than the world") }
@@ -127,7 +129,7 @@ func TestTheAlarmOfAStoreOlderThanTheWorldEndsWhenEveryGatewayFollowsAndTheHisto
 		r.gateways.Gateway("g2").Heal()
 		r.within(10*time.Second, "it ends", func() bool { return !older() })
 		told := 0
-		for _, e := range list[service.Event](r, service.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
 			if e.Kind == "store" && strings.Contains(e.Text, "it was older than the world: host c has kept epoch 7") {
 				told++
 			}

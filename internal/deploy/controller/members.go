@@ -10,6 +10,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -18,7 +20,7 @@ import (
 // AdmitGateway enters a gateway into the membership, with what it says that it
 // serves and keeps. Nothing may be sent to it before this has returned the
 // epoch. It fails as fault.Unavailable where this control does not lead.
-func (c *Control) AdmitGateway(ctx context.Context, g service.GatewayState) (view.Epoch, error) {
+func (c *Control) AdmitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 	t, err := c.leads(ctx)
 	if err != nil {
 		return view.Epoch{}, err
@@ -57,7 +59,7 @@ func (c *Control) AdmitGateway(ctx context.Context, g service.GatewayState) (vie
 
 // AdmitHost enters a host into the membership; kept is the highest epoch that
 // it has kept.
-func (c *Control) AdmitHost(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, error) {
+func (c *Control) AdmitHost(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
 	t, err := c.leads(ctx)
 	if err != nil {
 		return view.Epoch{}, err
@@ -130,7 +132,7 @@ func (t *term) heed(ctx context.Context, who string, kept view.Epoch) error {
 // heedTable says so where a gateway serves a table of this store from beyond
 // its newest commit: the store was put back from a copy. What it has lost is
 // not to be had again, so a person has to look.
-func (t *term) heedTable(g service.GatewayState) {
+func (t *term) heedTable(g routing.GatewayState) {
 	at, _ := t.mirror.reached()
 	if g.Serves.Incarnation != t.led.Epoch().Incarnation || g.Serves.Counter <= at {
 		return
@@ -305,13 +307,13 @@ func (c *Control) RetireGateway(ctx context.Context, name string, with ...store.
 	if t.mirror.member(name).Version == 0 {
 		return errcode.New(errcode.NotFound, "list the known ones by: fairlead gateways", "there is no gateway %q", name)
 	}
-	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s service.GatewayState) bool { return s.Name == name && heard(s) }) {
+	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s routing.GatewayState) bool { return s.Name == name && heard(s) }) {
 		return errcode.New(errcode.Conflict, "end its process first (fairlead gateway)", "gateway %s is connected and routes requests", name)
 	}
 	return t.dismiss(ctx, name, "was retired", with...)
 }
 
-func heard(s service.GatewayState) bool { return s.Connected && s.Silent < service.BehindAfter }
+func heard(s routing.GatewayState) bool { return s.Connected && s.Silent < workload.BehindAfter }
 
 // enterAgain makes a gateway a member anew that was given up while it was not
 // heard, and that goes on by the connection that it had: it routes. One that

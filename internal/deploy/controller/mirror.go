@@ -7,8 +7,9 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // mirror holds every document of the store, read, as of one sequence: a prefix
@@ -23,9 +24,9 @@ type mirror struct {
 	loadedAt uint64                                  // sequence of the last load
 	kindAt   map[string]uint64                       // sequence of the last commit to each kind
 	services map[string]*service.Snapshot            // :: service name → snapshot; replaced, never edited
-	revoked  map[string][]view.SlotRange             // by service; part of the route table
+	revoked  map[string][]routetable.SlotRange       // by service; part of the route table
 	gateways map[string]service.Doc[service.Gateway] // :: gateway name → member
-	hosts    map[string]service.Doc[service.Host]    // :: host name → member
+	hosts    map[string]service.Doc[workload.Host]   // :: host name → member
 	claims   map[string]string                       // :: host name claimed → service name
 	odd      map[store.Key]string                    // :: record that is no service's and cannot be read → problem
 	dirty    map[string]bool                         // :: service name → changed since last taken
@@ -41,10 +42,10 @@ func newMirror(digestKey string) *mirror {
 	return &mirror{
 		digestKey: digestKey,
 		kindAt:    map[string]uint64{},
-		revoked:   map[string][]view.SlotRange{},
+		revoked:   map[string][]routetable.SlotRange{},
 		services:  map[string]*service.Snapshot{},
 		gateways:  map[string]service.Doc[service.Gateway]{},
-		hosts:     map[string]service.Doc[service.Host]{},
+		hosts:     map[string]service.Doc[workload.Host]{},
 		claims:    map[string]string{},
 		odd:       map[store.Key]string{},
 		dirty:     map[string]bool{},
@@ -66,7 +67,7 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	}
 	before := m.services
 	m.services = map[string]*service.Snapshot{}
-	m.gateways, m.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[service.Host]{}
+	m.gateways, m.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[workload.Host]{}
 	m.claims, m.odd = map[string]string{}, map[store.Key]string{}
 	e := m.editLocked(before)
 	for _, d := range documents {
@@ -225,7 +226,7 @@ func (m *mirror) member(name string) service.Doc[service.Gateway] {
 	return m.gateways[name]
 }
 
-func (m *mirror) host(name string) service.Doc[service.Host] {
+func (m *mirror) host(name string) service.Doc[workload.Host] {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.hosts[name]
@@ -267,10 +268,10 @@ func (m *mirror) hostNames() []string {
 // place, else what the catalog asks for: a service does not vanish from the tables
 // by a bad record. Where neither says anything, as before a first deploy has ended,
 // the route is not known, which is not that there is none: it is in no table.
-func (m *mirror) fold() ([]view.Route, uint64) {
+func (m *mirror) fold() ([]routetable.Route, uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := make([]view.Route, 0, len(m.services))
+	out := make([]routetable.Route, 0, len(m.services))
 	for _, s := range m.services {
 		if r, ok := publishedRoute(s); ok {
 			r.Revoked = m.revoked[s.Service]
@@ -280,7 +281,7 @@ func (m *mirror) fold() ([]view.Route, uint64) {
 	return out, m.routesAt
 }
 
-func publishedRoute(s *service.Snapshot) (view.Route, bool) {
+func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 	if s.Routes.Exists() {
 		r := s.Routes.Value.Plan
 		r.Sequence = s.Routes.Version

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -31,7 +32,7 @@ func gauge(t *testing.T, reg *prometheus.Registry, name string) float64 {
 // said counts the lines of the service's history that begin so.
 func (r *rig) said(name, kind, begins string) int {
 	n := 0
-	for _, e := range list[service.Event](r, service.KindEvent, name) {
+	for _, e := range list[event.Event](r, event.KindEvent, name) {
 		if e.Kind == kind && strings.HasPrefix(e.Text, begins) {
 			n++
 		}

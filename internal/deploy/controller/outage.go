@@ -98,7 +98,7 @@ func (c *Control) stayAway(ctx context.Context, t *term) (lease, error) {
 // Standings is the one table of who may route by what, of every service of the
 // store and of those named beside them; hold says who holds a service's view. Nil
 // is not known: this control does not lead.
-func (c *Control) Standings(beside []string, hold func(service string) service.Holding) []routing.Standing {
+func (c *Control) Standings(beside []string, hold func(service string) routing.Holding) []routing.Standing {
 	t := c.current()
 	if t == nil {
 		return nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -173,7 +174,7 @@ func secondDeploy(t *testing.T, at int, m mode) (points int) {
 			}
 		}
 		told := map[string]bool{}
-		for _, e := range list[service.Event](r, service.KindEvent, "hello") {
+		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
 			if step, _, _ := strings.Cut(e.Text, ":"); e.Revision == "hello-00002" {
 				told[step] = true
 			}

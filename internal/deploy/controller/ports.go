@@ -9,6 +9,9 @@ import (
 	"context"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,7 +22,7 @@ import (
 type Hosts interface {
 	// States returns every host that has attached since the leader started,
 	// connected or not, ordered by name, with its instances as last reported.
-	States() []service.HostState
+	States() []workload.HostState
 	// Changed is closed at the next change of States.
 	Changed() <-chan struct{}
 	// Prepare fetches the artifact and checks that the command can be run:
@@ -40,10 +43,10 @@ type Gateways interface {
 	// Offer makes t the table that is sent to every gateway that follows, now
 	// and when it connects. It does not wait. The table's epoch is the leader's.
 	// Offered again, it is sent whole to who serves other content under its number.
-	Offer(t *view.Table)
+	Offer(t *routetable.Table)
 	// States returns every gateway that has followed since the leader started,
 	// connected or not, ordered by name.
-	States() []service.GatewayState
+	States() []routing.GatewayState
 	// Changed is closed at the next change of States.
 	Changed() <-chan struct{}
 }

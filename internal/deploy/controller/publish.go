@@ -10,12 +10,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // routesWrite puts plan in force, bound to what is published now.
-func (j *job) routesWrite(s *service.Snapshot, plan view.Route, sagaID, reason string) store.Write {
+func (j *job) routesWrite(s *service.Snapshot, plan routetable.Route, sagaID, reason string) store.Write {
 	version := s.Routes.Version
 	if !s.Routes.Exists() {
 		version = brokenRoutes(s)
@@ -28,9 +29,9 @@ func (j *job) routesWrite(s *service.Snapshot, plan view.Route, sagaID, reason s
 // publish puts plan in force as an effect of the run, unless this saga has
 // done so already and it stands. The record of the effect and the routes are
 // one commit. A group that no live instance polls is not published, except held.
-func (j *job) publish(ctx context.Context, r *saga.Run, plan view.Route) error {
+func (j *job) publish(ctx context.Context, r *saga.Run, plan routetable.Route) error {
 	s := j.snapshot()
-	if s.Routes.Exists() && !s.Routes.Value.Withheld && service.SamePlan(s.Routes.Value.Plan, plan) {
+	if s.Routes.Exists() && !s.Routes.Value.Withheld && routetable.SamePlan(s.Routes.Value.Plan, plan) {
 		return nil
 	}
 	if rev := s.Unpolled(plan, j.world()); rev != "" {
@@ -109,7 +110,7 @@ func (j *job) putBack(ctx context.Context, reason string) error {
 		if brokenRoutes(s) == 0 && len(want.Splits) == 0 {
 			return nil // nothing was ever published
 		}
-	} else if service.SamePlan(published, want) {
+	} else if routetable.SamePlan(published, want) {
 		return j.confirm(ctx)
 	}
 	staged := []any{essential{}, j.routesWrite(s, want, "", reason)}

@@ -8,7 +8,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // note is the write of a line of history that no saga tells.
@@ -141,7 +143,7 @@ func (j *job) trim(ctx context.Context) error {
 		gone = append(gone, drop(key(service.KindSaga, d.Value.ID), d.Version))
 	}
 	for _, d := range e.Events {
-		gone = append(gone, drop(key(service.KindEvent, d.Value), d.Version))
+		gone = append(gone, drop(key(event.KindEvent, d.Value), d.Version))
 	}
 	_, err := j.apply(ctx, gone[:min(len(gone), eraseAtOnce)]...)
 	return err
@@ -190,7 +192,7 @@ func (j *job) endStrays(ctx context.Context) error {
 	if err := j.leaveCallers(ctx, nil, strays, "nobody asked for it"); err != nil {
 		return err
 	}
-	err := each(strays, func(i service.Instance) error {
+	err := each(strays, func(i workload.Instance) error {
 		return j.c.cfg.Hosts.Stop(ctx, j.led.Epoch(), i.Host, service.Stop{Slot: i.Slot, Minted: i.Minted, Reason: "nobody asked for it"})
 	})
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // withholdRestoredRoutes is called on evidence that the store was restored from a backup. It
@@ -111,7 +112,7 @@ func (t *term) recordHosts(ctx context.Context, names []string) {
 		if t.mirror.host(name).Version != 0 {
 			continue
 		}
-		host := service.Host{Name: name, Entered: time.Now()}
+		host := workload.Host{Name: name, Entered: time.Now()}
 		_, err := t.led.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			t.c.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
@@ -127,8 +128,8 @@ func (t *term) restoreProgress(w *service.World) service.RestoreProgress {
 		Unreported: t.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
 		HostsReported: elapsed >= reportWait && !slices.ContainsFunc(t.mirror.hostNames(), awaited),
-		Ready: func(i service.Instance) bool {
-			return i.State == service.InstanceLive && i.LiveFor >= t.c.cfg.Dwell &&
+		Ready: func(i workload.Instance) bool {
+			return i.State == workload.InstanceLive && i.LiveFor >= t.c.cfg.Dwell &&
 				t.c.cfg.Verdicts.Of(i.Service, i.ID).Ready
 		},
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -138,7 +139,7 @@ func (r *restoreRig) assertServedFor(d time.Duration) {
 			r.t.Fatalf("endpoints = %+v, want 2 in rotation", v.Endpoints)
 		}
 		for _, e := range v.Endpoints {
-			if !slices.ContainsFunc(r.live(e.Revision), func(i service.Instance) bool { return i.ID == e.ID }) {
+			if !slices.ContainsFunc(r.live(e.Revision), func(i workload.Instance) bool { return i.ID == e.ID }) {
 				r.t.Fatalf("the view names %s of %s, which is not live", e.ID, e.Revision)
 			}
 		}
@@ -219,7 +220,7 @@ func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restor
 		time.Sleep(5 * time.Second)
 		backup := r.backup()
 		r.hosts.Connect("b")
-		if _, err := r.control.AdmitHost(r.t.Context(), service.Host{Name: "a"}, view.Epoch{}); err != nil {
+		if _, err := r.control.AdmitHost(r.t.Context(), workload.Host{Name: "a"}, view.Epoch{}); err != nil {
 			r.t.Fatal(err)
 		}
 		if err := r.control.DrainHost(r.t.Context(), "a", true); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -108,4 +109,4 @@ func (t *term) mayRetire(name string) error {
 	return nil
 }
 
-func ended(i service.Instance) bool { return i.State == service.InstanceExited }
+func ended(i workload.Instance) bool { return i.State == workload.InstanceExited }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -102,7 +103,7 @@ type lateReports struct {
 	pending *atomic.Bool
 }
 
-func (h lateReports) States() []service.HostState {
+func (h lateReports) States() []workload.HostState {
 	states := h.Hosts.States()
 	for i := range states {
 		states[i].Reported = states[i].Reported && !h.pending.Load()

@@ -16,6 +16,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -56,7 +60,7 @@ func inRegion(t *testing.T, gateways int, f func(r *rig)) {
 		}
 		r := &rig{
 			t: t, disk: memory.New(memory.Options{}),
-			hosts:    hosttest.NewSim(service.Host{Name: "a", Zone: "z1"}, service.Host{Name: "b", Zone: "z2"}),
+			hosts:    hosttest.NewSim(workload.Host{Name: "a", Zone: "z1"}, workload.Host{Name: "b", Zone: "z2"}),
 			gateways: gatewaytest.NewSim(names...), over: make(chan struct{}),
 		}
 		defer close(r.over)
@@ -95,7 +99,7 @@ func (r *rig) start(o options) *running {
 	made := make(chan struct{})
 	defer close(made)
 	c.port = r.gateways.Attach(gatewaytest.PortConfig{
-		Admit: func(ctx context.Context, g service.GatewayState) (view.Epoch, error) {
+		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 			<-made
 			return c.AdmitGateway(ctx, g)
 		},
@@ -342,11 +346,11 @@ func (r *rig) disagreement(name string) string {
 }
 
 // live are the live instances of a revision on all hosts, connected or not.
-func (r *rig) live(revision string) []service.Instance {
-	var out []service.Instance
+func (r *rig) live(revision string) []workload.Instance {
+	var out []workload.Instance
 	for _, h := range r.hosts.States() {
 		for _, i := range h.Instances {
-			if i.Revision == revision && i.State == service.InstanceLive {
+			if i.Revision == revision && i.State == workload.InstanceLive {
 				out = append(out, i)
 			}
 		}
@@ -361,7 +365,7 @@ func (r *rig) answered(name, gateway string) bool {
 		return false
 	}
 	route, _ := t.Route(name)
-	return len(route.Splits) > 0 && !slices.ContainsFunc(route.Splits, func(s view.Split) bool {
+	return len(route.Splits) > 0 && !slices.ContainsFunc(route.Splits, func(s routetable.Split) bool {
 		return s.Percent > 0 && !s.Hold && len(r.live(s.Revision)) == 0
 	})
 }
@@ -397,7 +401,7 @@ func (r *rig) state() string {
 	docs, _, _ := r.store.List(r.t.Context(), "")
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != service.KindEvent && d.Kind != service.KindLeader {
+		if d.Kind != event.KindEvent && d.Kind != service.KindLeader {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}

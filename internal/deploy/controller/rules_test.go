@@ -7,9 +7,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Rules that no other test tells apart.
@@ -23,7 +23,7 @@ func (r *rig) route(name, revision string) {
 	var routes service.Routes
 	decode(r.t, doc, &routes)
 	minted := r.revision(revision).Minted
-	routes.Plan.Splits = []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, Minted: []string{minted}}}
+	routes.Plan.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, Minted: []string{minted}}}
 	r.put(store.Key{Kind: service.KindRoutes, Name: name}, doc.Version, routes)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // scale brings every revision that the catalog refers to to the wanted number
@@ -310,8 +311,8 @@ func (j *job) replaceSlot(ctx context.Context, r *saga.Run, rev service.Revision
 }
 
 // earlier are the processes of a slot that are of a round before its revision's.
-func earlier(rev service.Revision, slot service.Slot, w *service.World) []service.Instance {
-	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i service.Instance) bool {
+func earlier(rev service.Revision, slot service.Slot, w *service.World) []workload.Instance {
+	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i workload.Instance) bool {
 		return i.Round >= rev.Round || i.Host != slot.Host
 	})
 }
@@ -320,7 +321,7 @@ func earlier(rev service.Revision, slot service.Slot, w *service.World) []servic
 func (j *job) alone(rev service.Revision, slot service.Slot) bool {
 	n := 0
 	for _, i := range rev.Processes(slot.ID, j.world()) {
-		if i.State == service.InstanceLive {
+		if i.State == workload.InstanceLive {
 			n++
 		}
 	}

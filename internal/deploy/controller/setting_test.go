@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -186,7 +187,7 @@ func TestHistoryStaysBoundedWhereEachDeployIsOvertakenByTheNext(t *testing.T) {
 		for i := range 400 {
 			r.deploy("hello", "release-"+string(rune('a'+i%26))+string(rune('a'+i/26)))
 			time.Sleep(700 * time.Millisecond)
-			most = max(most, len(list[service.Event](r, service.KindEvent, "hello")))
+			most = max(most, len(list[event.Event](r, event.KindEvent, "hello")))
 		}
 		if most > service.KeptEvents+200 {
 			t.Errorf("there were %d lines of history", most)

@@ -9,7 +9,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // teardown ends a service, be it one that only a gateway remembers: routes withdrawn and acknowledged, instances
@@ -35,7 +37,7 @@ func (j *job) withdraw(ctx context.Context, r *saga.Run) error {
 		r.Text("nothing was published")
 		return nil
 	}
-	if err := j.publish(ctx, r, view.Route{Service: j.service, Deleted: true}); err != nil {
+	if err := j.publish(ctx, r, routetable.Route{Service: j.service, Deleted: true}); err != nil {
 		return err
 	}
 	if err := j.confirm(ctx); err != nil {
@@ -130,7 +132,7 @@ func (j *job) withoutGone(rev service.Revision) service.Revision {
 func (j *job) anyProcess() bool {
 	for _, h := range j.c.cfg.Hosts.States() {
 		for _, i := range h.Instances {
-			if i.Service == j.service && i.State != service.InstanceExited && h.Connected {
+			if i.Service == j.service && i.State != workload.InstanceExited && h.Connected {
 				return true
 			}
 		}
@@ -167,7 +169,7 @@ func (j *job) remains(self string) []any {
 	s := j.snapshot()
 	var out []any
 	for _, e := range s.Events {
-		out = append(out, drop(key(service.KindEvent, e.Value), e.Version))
+		out = append(out, drop(key(event.KindEvent, e.Value), e.Version))
 	}
 	for _, d := range s.Sagas {
 		if d.Value.ID != self {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -188,7 +189,7 @@ func (t *term) offer() {
 	}
 	t.offered, t.folded = at, e
 	v := view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: at}
-	t.c.cfg.Gateways.Offer(view.NewTable(v, e, routes))
+	t.c.cfg.Gateways.Offer(routetable.NewTable(v, e, routes))
 }
 
 // inDoubt says that the routes of some service are.

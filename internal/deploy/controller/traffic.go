@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // traffic moves traffic or host names among revisions: capacity first, then
@@ -159,7 +160,7 @@ func (j *job) publishTraffic(ctx context.Context, r *saga.Run) error {
 func (j *job) trafficStands(_ context.Context, _ *saga.Run) (bool, error) {
 	s := j.snapshot()
 	_, plan, err := j.wanted(s, s.LatestAfter())
-	return err == nil && service.SamePlan(s.Routes.Value.Plan, plan), err
+	return err == nil && routetable.SamePlan(s.Routes.Value.Plan, plan), err
 }
 
 func (j *job) restoreTraffic(ctx context.Context, r *saga.Run) error {
@@ -177,7 +178,7 @@ func (j *job) recordTraffic(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !service.SamePlan(s.Routes.Value.Plan, plan) {
+	if !routetable.SamePlan(s.Routes.Value.Plan, plan) {
 		return fmt.Errorf("%w: other traffic is published than is to be recorded", saga.ErrSuperseded)
 	}
 	c := s.Catalog

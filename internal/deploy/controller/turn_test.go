@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -61,7 +62,7 @@ func TestTurnsOfTheLeadAreToldBeforeItsFirstCommandAndTheGatewaysWithItsEpoch(t 
 		if l := first.Leader(); l != (controller.Leader{}) {
 			t.Errorf("who leads sees another: %+v", l)
 		}
-		_, err := second.AdmitHost(r.t.Context(), service.Host{Name: "z"}, view.Epoch{})
+		_, err := second.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, view.Epoch{})
 		var other interface{ Leader() string }
 		if !errors.Is(err, errcode.Unavailable) || !errors.As(err, &other) || other.Leader() != "10.0.0.1:7700" || !strings.Contains(err.Error(), "c0") {
 			t.Errorf("who comes to the second is told %v", err)
@@ -85,7 +86,7 @@ func TestAnEpochTakenAboveIsToldWithTheGateways(t *testing.T) {
 		c := r.start(options{standby: true, edit: a.edit("")})
 		r.within(5*time.Second, "it leads", c.Leading)
 		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 40, Nonce: "of another"}
-		if _, err := c.AdmitHost(r.t.Context(), service.Host{Name: "z"}, kept); err != nil {
+		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, kept); err != nil {
 			t.Fatal(err)
 		}
 		r.within(time.Second, "it is told", func() bool { return slices.Contains(a.all(), "epoch 41, gateways 1") })

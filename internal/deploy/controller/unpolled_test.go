@@ -6,9 +6,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // unpolled is a revision that the published routes lead to, not held, although
@@ -43,7 +43,7 @@ func TestRoutesAreRepairedHeldWhileNothingCouldAnswer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.put(store.Key{Kind: service.KindRoutes, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Plan: view.Route{Service: "hello"}})
+		r.put(store.Key{Kind: service.KindRoutes, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Plan: routetable.Route{Service: "hello"}})
 		held := false
 		r.within(15*time.Second, "they are published again, held", func() bool {
 			routes, _ := get[service.Routes](r, service.KindRoutes, "hello")

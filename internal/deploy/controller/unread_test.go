@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // unread is a mirror fed by hand.
@@ -46,13 +46,13 @@ func (u *unread) folded() string {
 	return "unknown"
 }
 
-func first(all []view.Route, _ uint64) []view.Route { return all }
+func first(all []routetable.Route, _ uint64) []routetable.Route { return all }
 
 // TestRoutesThatCannotBeReadInAFirstDeployAreUnknownAndNotEmpty: what was read of
 // them last stands, and where nothing was, nothing is said.
 func TestRoutesThatCannotBeReadInAFirstDeployAreUnknownAndNotEmpty(t *testing.T) {
-	plan := func(revision string) view.Route {
-		return view.Route{Service: "hello", Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+	plan := func(revision string) routetable.Route {
+		return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 	}
 	const torn = `{"service":`
 	u := &unread{t: t, mirror: newMirror("")}

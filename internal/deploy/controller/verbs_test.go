@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -77,7 +78,7 @@ func (r *rig) leads(d time.Duration, name, revision string) {
 
 func refused(t *testing.T, err error, words string) {
 	t.Helper()
-	var in *service.InputError
+	var in *naming.InputError
 	if !errors.As(err, &in) || !strings.Contains(in.Problem, words) {
 		t.Errorf("refused with %v, want %q", err, words)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Callers is the port to who picks instances by views.
@@ -50,9 +51,9 @@ const (
 // had their time. A nil run is not interrupted meanwhile.
 func (j *job) stopWithdrawn(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
 	world := j.world()
-	var all []service.Instance
+	var all []workload.Instance
 	for _, s := range rev.Leaving {
-		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, world)), func(i service.Instance) bool { return i.Host != s.Host })...)
+		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, world)), func(i workload.Instance) bool { return i.Host != s.Host })...)
 	}
 	if err := j.leaveCallers(ctx, r, all, reason); err != nil {
 		return rev, err
@@ -63,10 +64,10 @@ func (j *job) stopWithdrawn(ctx context.Context, r *saga.Run, rev service.Revisi
 // leaveCallers has instances that are to stop leave the views, and waits until no
 // caller may pick one of them any more, for as long as callers have for that: one
 // that never acknowledges must not hold a stop for ever.
-func (j *job) leaveCallers(ctx context.Context, r *saga.Run, all []service.Instance, reason string) error {
+func (j *job) leaveCallers(ctx context.Context, r *saga.Run, all []workload.Instance, reason string) error {
 	var ids []string
 	for _, i := range all {
-		if i.State != service.InstanceExited {
+		if i.State != workload.InstanceExited {
 			ids = append(ids, i.ID)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // clocks hold since when the leader has seen things, by its own monotonic
@@ -212,9 +213,9 @@ func (c *clocks) forget(revision, record func(name string) bool) {
 func (t *term) world() *service.World {
 	sequence, _ := t.mirror.reached()
 	w := &service.World{
-		Hosts:       map[string]service.HostState{},
-		Instances:   map[string][]service.Instance{},
-		Of:          map[string][]service.Instance{},
+		Hosts:       map[string]workload.HostState{},
+		Instances:   map[string][]workload.Instance{},
+		Of:          map[string][]workload.Instance{},
 		Gone:        map[string]bool{},
 		Load:        map[string]int{},
 		Gateways:    t.gateways(),

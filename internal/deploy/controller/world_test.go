@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -419,7 +420,7 @@ func TestACollectedRevisionIsStoppedWhenItsHostIsBack(t *testing.T) {
 // admit enters a host, as its stream does.
 func (r *rig) admit(c *running, name string) {
 	r.t.Helper()
-	if _, err := c.AdmitHost(r.t.Context(), service.Host{Name: name, Zone: "z2"}, view.Epoch{}); err != nil {
+	if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: name, Zone: "z2"}, view.Epoch{}); err != nil {
 		r.t.Fatal(err)
 	}
 }

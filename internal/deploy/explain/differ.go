@@ -7,6 +7,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // differences name each pair that does not say the same, which one wins, and why.
@@ -60,7 +62,7 @@ func (e *explainer) differing() []string {
 func (e *explainer) unheard() (out []string) {
 	ran := map[string]int{} // :: host → processes
 	for _, i := range e.w.Of[e.s.Service] {
-		if h := e.w.Hosts[i.Host]; e.Leading && !h.Heard() && !e.w.Revoked[i.Host] && i.State != service.InstanceExited {
+		if h := e.w.Hosts[i.Host]; e.Leading && !h.Heard() && !e.w.Revoked[i.Host] && i.State != workload.InstanceExited {
 			ran[i.Host]++
 		}
 	}
@@ -105,7 +107,7 @@ func (e *explainer) routesAndCatalog() string {
 			"Clients keep using the running instances. If this lasts, check `fairlead logs %s` or deploy again.",
 			service.PlanText(published), e.s.Service)
 	}
-	if service.SamePlan(published, want) || len(published.Splits)+len(want.Splits) == 0 {
+	if routetable.SamePlan(published, want) || len(published.Splits)+len(want.Splits) == 0 {
 		return ""
 	}
 	text := fmt.Sprintf("routes say %s, the catalog says %s: ", service.PlanText(published), service.PlanText(want))

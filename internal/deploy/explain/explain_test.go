@@ -7,7 +7,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // section's lines, joined.
@@ -33,8 +34,8 @@ func says(t *testing.T, r Report, title string, wants ...string) {
 func settled() Facts {
 	f := facts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.Intent = 1, "digest of one"
-	f.Snapshot.Revisions, f.World.Of = f.Snapshot.Revisions[:1], map[string][]service.Instance{}
-	f.runs(1, service.Instance{ID: "i1", State: service.InstanceLive, Pid: 4711})
+	f.Snapshot.Revisions, f.World.Of = f.Snapshot.Revisions[:1], map[string][]workload.Instance{}
+	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
 	return f
 }
 
@@ -55,7 +56,7 @@ func TestRoutesThatDifferFromTheCatalogAreLostOrKeptByWhatAnswers(t *testing.T) 
 	f = facts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.Intent = 1, "digest of one"
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
-	f.runs(1, service.Instance{ID: "i1", State: service.InstanceExited})
+	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceExited})
 	r := Explain(f)
 	says(t, r, "differences", "the routes win for now", "until an operator has settled")
 	says(t, r, "to do", "needs an operator: the routes", "have it recorded (fairlead traffic shop shop-00002=100)")
@@ -67,7 +68,7 @@ func TestRoutesThatDifferFromTheCatalogAreLostOrKeptByWhatAnswers(t *testing.T) 
 func TestAServiceThatOnlyAGatewayRemembersIsExplained(t *testing.T) {
 	f := facts()
 	f.Snapshot = &service.Snapshot{Service: "shop"}
-	f.World.Gateways[0].State.Refused = map[string]string{"shop": view.ReasonOrphaned + "absent without a tombstone"}
+	f.World.Gateways[0].State.Refused = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
 	f.World.Gateways[0].State.Orphaned = []string{"shop"}
 	r := Explain(f)
 	if r.Summary != "this store does not know it, and gateway gw-1 serves it" {

@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // hold says that requests are held: since when, how many wait and where, what
@@ -62,7 +63,7 @@ func (e *explainer) heldFor() []string {
 		return out
 	}
 	for _, slot := range r.Slots {
-		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i service.Instance) bool { return i.State == service.InstanceLive })
+		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i workload.Instance) bool { return i.State == workload.InstanceLive })
 		switch h := e.w.Hosts[slot.Host]; {
 		case !h.Heard():
 			out = append(out, fmt.Sprintf("they wait for slot %s, whose host %s is not heard for %s", slot.ID, slot.Host, h.Silent.Round(time.Second)))
@@ -81,7 +82,7 @@ func (e *explainer) moved(r service.Revision) []service.Process {
 	var out []service.Process
 	for _, i := range e.w.Of[e.s.Service] {
 		is := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		if r.Owns(i) && i.State != service.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, is) {
+		if r.Owns(i) && i.State != workload.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, is) {
 			out = append(out, service.Process{Instance: i, Of: r.Name})
 		}
 	}
@@ -96,7 +97,7 @@ func (e *explainer) heldTo() string {
 	if len(plan.Splits) == 0 {
 		return lead
 	}
-	most := slices.MaxFunc(plan.Splits, func(a, b view.Split) int { return a.Percent - b.Percent })
+	most := slices.MaxFunc(plan.Splits, func(a, b routetable.Split) int { return a.Percent - b.Percent })
 	return most.Revision
 }
 

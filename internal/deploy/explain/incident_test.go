@@ -13,6 +13,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -43,16 +46,16 @@ func facts() Facts {
 		Intent: "digest of two",
 	}
 	w := &service.World{
-		Hosts:       map[string]service.HostState{"h1": {Host: service.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
-		Instances:   map[string][]service.Instance{},
-		Of:          map[string][]service.Instance{},
+		Hosts:       map[string]workload.HostState{"h1": {Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
+		Instances:   map[string][]workload.Instance{},
+		Of:          map[string][]workload.Instance{},
 		Incarnation: incarnation, Sequence: 40,
 	}
 	f := Facts{Snapshot: s, World: w, Leading: true, Now: now}
 	f.gateway("gw-1", 30, time.Second)
 	f.gateway("gw-2", 30, time.Second)
-	f.runs(1, service.Instance{ID: "i1", State: service.InstanceLive, Pid: 4711})
-	f.runs(2, service.Instance{ID: "i2", State: service.InstanceLive, Pid: 4712})
+	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
+	f.runs(2, workload.Instance{ID: "i2", State: workload.InstanceLive, Pid: 4712})
 	return f
 }
 
@@ -65,15 +68,15 @@ func revision(n int32, state service.RevisionState) service.Revision {
 	digest := map[int32]string{1: "digest of one", 2: "digest of two"}[n]
 	return service.Revision{
 		Name: name, Service: "shop", Number: n, Digest: digest, State: state, Generation: n,
-		Slots: []service.Slot{{ID: service.SlotID(name, 0), Host: "h1", Zone: "a"}},
+		Slots: []service.Slot{{ID: workload.SlotID(name, 0), Host: "h1", Zone: "a"}},
 	}
 }
 
-func plan(n int32) view.Route {
+func plan(n int32) routetable.Route {
 	name := service.RevisionName("shop", n)
-	return view.Route{
+	return routetable.Route{
 		Service: "shop", Hosts: []string{"shop.localhost"},
-		Splits: []view.Split{{Revision: name, Percent: 100, Group: name, Allowed: []string{name}}},
+		Splits: []routetable.Split{{Revision: name, Percent: 100, Group: name, Allowed: []string{name}}},
 	}
 }
 
@@ -84,7 +87,7 @@ func version(counter uint64) view.Version {
 // gateway serves and keeps the table of that number.
 func (f *Facts) gateway(name string, table uint64, silent time.Duration) {
 	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serves: version(table), Keeps: version(table)}, Silent: silent}
-	g.State = &service.GatewayState{Name: name, Connected: silent < service.BehindAfter, Silent: silent, Serves: g.Serves, Keeps: g.Keeps}
+	g.State = &routing.GatewayState{Name: name, Connected: silent < workload.BehindAfter, Silent: silent, Serves: g.Serves, Keeps: g.Keeps}
 	for i := range f.World.Gateways {
 		if f.World.Gateways[i].Name == name {
 			f.World.Gateways[i] = g
@@ -95,10 +98,10 @@ func (f *Facts) gateway(name string, table uint64, silent time.Duration) {
 }
 
 // runs has the instance in the one slot of revision n.
-func (f *Facts) runs(n int32, i service.Instance) {
+func (f *Facts) runs(n int32, i workload.Instance) {
 	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
-	i.Slot = service.SlotID(i.Revision, 0)
-	f.World.Instances[i.Slot] = []service.Instance{i}
+	i.Slot = workload.SlotID(i.Revision, 0)
+	f.World.Instances[i.Slot] = []workload.Instance{i}
 	f.World.Of["shop"] = append(f.World.Of["shop"], i)
 }
 
@@ -203,9 +206,9 @@ func TestAGatewayCutOffDuringADeploy(t *testing.T) {
 // serves on, and the deploy waits for its third attempt.
 func TestAReleaseThatNeverBecomesReady(t *testing.T) {
 	f := facts()
-	f.World.Of = map[string][]service.Instance{}
-	f.runs(1, service.Instance{ID: "i1", State: service.InstanceLive, Pid: 4711})
-	f.runs(2, service.Instance{ID: "i9", State: service.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
+	f.World.Of = map[string][]workload.Instance{}
+	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
+	f.runs(2, workload.Instance{ID: "i9", State: workload.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
 	f.deploy(saga.Record{
 		State: saga.Waiting, Attempt: 2, FailedStep: "ready", Error: "shop-00002.0 is not ready after 1m0s: exit status 3", LastLines: []string{"connecting to db:5432", "no database"},
 		RetryAt: now.Add(time.Minute), Backoff: time.Minute,
@@ -221,8 +224,8 @@ func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
 		Service: "shop", Plan: service.Held(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
-	f.World.Instances, f.World.Of = map[string][]service.Instance{}, map[string][]service.Instance{}
-	f.runs(1, service.Instance{ID: "i1", State: service.InstanceDraining, Pid: 4711})
+	f.World.Instances, f.World.Of = map[string][]workload.Instance{}, map[string][]workload.Instance{}
+	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceDraining, Pid: 4711})
 	f.World.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.World.Gateways[1].State.Waiting = map[string]int{"shop": 4}
 	f.deploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
@@ -247,8 +250,8 @@ func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
 
 	f = facts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.Held(plan(2)), At: now}}
-	f.World.Instances, f.World.Of = map[string][]service.Instance{}, map[string][]service.Instance{}
-	f.runs(2, service.Instance{ID: "i2", State: service.InstanceStarting, Pid: 4712})
+	f.World.Instances, f.World.Of = map[string][]workload.Instance{}, map[string][]workload.Instance{}
+	f.runs(2, workload.Instance{ID: "i2", State: workload.InstanceStarting, Pid: 4712})
 	says(t, Explain(f), "routes", "they wait for slot shop-00002.0 on host h1 to be live")
 	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // where it is moved to
 	says(t, Explain(f), "routes", "they wait for the end of slot shop-00002.0 of shop-00002 on host h1, which is starting")

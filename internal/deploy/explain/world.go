@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -180,13 +181,13 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, mark string) []s
 }
 
 // strays are processes whose slot no revision has.
-func (e *explainer) strays() []service.Instance {
-	var out []service.Instance
+func (e *explainer) strays() []workload.Instance {
+	var out []workload.Instance
 	for _, i := range e.w.Of[e.s.Service] {
 		r := e.s.Revision(i.Revision).Value
 		is := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
 		asked := r.Owns(i) && (slices.ContainsFunc(r.Slots, is) || slices.ContainsFunc(r.Leaving, is))
-		if i.State != service.InstanceExited && !asked {
+		if i.State != workload.InstanceExited && !asked {
 			out = append(out, i)
 		}
 	}

@@ -9,6 +9,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
@@ -50,7 +52,7 @@ func (h *Host) obey(ctx context.Context, c *pb.HostCommand) error {
 	}
 	switch {
 	case c.GetPrepare() != nil:
-		return h.prepare(ctx, wire.Template(c.GetPrepare().GetTemplate()))
+		return h.prepare(ctx, servicepb.Template(c.GetPrepare().GetTemplate()))
 	case c.GetAssign() != nil:
 		return h.assign(assignmentOf(c.GetAssign()))
 	case c.GetStop() != nil:
@@ -84,7 +86,7 @@ func laneOf(c *pb.HostCommand) string {
 func assignmentOf(a *pb.AssignCommand) service.Assignment {
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), Minted: a.GetMinted(), Group: a.GetGroup(),
-		Template: wire.Template(a.GetTemplate()), Round: a.GetRound(), Dwell: a.GetDwell().AsDuration(),
+		Template: servicepb.Template(a.GetTemplate()), Round: a.GetRound(), Dwell: a.GetDwell().AsDuration(),
 		Token: a.GetAssignmentToken(),
 	}
 }
@@ -179,7 +181,7 @@ func (h *Host) stop(st service.Stop) error {
 	defer lock.Unlock()
 	h.mu.Lock()
 	s := h.slots[st.Slot]
-	if s == nil || s.rec.Stop != nil || !view.SameLife(st.Minted, s.rec.Assignment.Minted) {
+	if s == nil || s.rec.Stop != nil || !routetable.SameLife(st.Minted, s.rec.Assignment.Minted) {
 		h.mu.Unlock()
 		return nil
 	}
@@ -197,7 +199,7 @@ func (h *Host) stop(st service.Stop) error {
 }
 
 // sameLife says that two assignments of a slot are of one life of its name.
-func sameLife(a, b service.Assignment) bool { return view.SameLife(a.Minted, b.Minted) }
+func sameLife(a, b service.Assignment) bool { return routetable.SameLife(a.Minted, b.Minted) }
 
 func equalAssignments(a, b service.Assignment) bool {
 	return reflect.DeepEqual(normal(a), normal(b))

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // family is all that an instance's processes are told by. Its leader must be
@@ -163,7 +163,7 @@ const settle = 250 * time.Millisecond
 // that it was asked to end.
 func (h *Host) wentOn(in *instance) string {
 	h.mu.Lock()
-	asked := in.retiring || in.state == service.InstanceExited
+	asked := in.retiring || in.state == workload.InstanceExited
 	h.mu.Unlock()
 	if p, err := readProc(in.leader.pid); asked || err == nil && p.start == in.leader.start && p.exit != 0 {
 		return ""

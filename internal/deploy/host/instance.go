@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // instance is one process, from before its start until it is forgotten:
@@ -37,14 +37,14 @@ type instance struct {
 	renewedToken atomic.Pointer[string] // replaces the token in rec
 
 	// Under the host's mu:
-	state  service.InstanceState
+	state  workload.InstanceState
 	status string // how it ended
 	before string // how the process before it in its slot ended; empty when there was none
 	// linesBefore are the last ones that it said.
 	linesBefore []string
 	detail      string
 	lastLines   []string
-	word        service.Word   // what it says about itself
+	word        workload.Word  // what it says about itself
 	liveSince   time.Time      // zero means not live
 	lived       time.Duration  // how long it was live the last time
 	heard       time.Time      // when it was last seen to listen at its address
@@ -64,13 +64,13 @@ func (h *Host) newInstance(r record) *instance {
 		rec: r, addr: netip.AddrPortFrom(h.cfg.Advertise, uint16(r.Port)),
 		journal: &journal{path: h.folder.path(dirLogs, r.ID+".log"), max: h.cfg.LogMax},
 		poke:    make(chan struct{}, 1), gone: make(chan struct{}),
-		state: service.InstanceStarting, withdrawn: map[string]bool{}, changed: make(chan struct{}),
+		state: workload.InstanceStarting, withdrawn: map[string]bool{}, changed: make(chan struct{}),
 	}
 }
 
 func (in *instance) slot() string { return in.rec.Assignment.Slot }
 
-func (in *instance) runs() bool { return in.state != service.InstanceExited }
+func (in *instance) runs() bool { return in.state != workload.InstanceExited }
 
 // stirLocked wakes a retirement that waits.
 func (in *instance) stirLocked() {
@@ -129,7 +129,7 @@ func (h *Host) exited(in *instance, status, left string) {
 	lines := in.journal.lastLines(20)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	in.state, in.status, in.lastLines = service.InstanceExited, status, lines
+	in.state, in.status, in.lastLines = workload.InstanceExited, status, lines
 	switch {
 	case left != "":
 		in.detail = left

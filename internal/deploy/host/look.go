@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 const (
@@ -84,7 +84,7 @@ func isClosed(c <-chan struct{}) bool {
 // listen on when it is not its port.
 func (h *Host) sight(in *instance, deep bool) sight {
 	h.mu.Lock()
-	held, live := in.held, in.state == service.InstanceLive
+	held, live := in.held, in.state == workload.InstanceLive
 	h.mu.Unlock()
 	s := sight{held: held}
 	if held == nil || !held.open() {
@@ -273,14 +273,14 @@ func (h *Host) saw(in *instance, s sight, turn bool) (live bool) {
 	switch {
 	case in.retiring || !in.runs():
 		return true // at ease: nothing depends on it any more
-	case s.live && was != service.InstanceLive:
-		in.state, in.detail, in.lastLines, in.liveSince = service.InstanceLive, "", nil, time.Now()
+	case s.live && was != workload.InstanceLive:
+		in.state, in.detail, in.lastLines, in.liveSince = workload.InstanceLive, "", nil, time.Now()
 		h.offerLocked(in)
 	case s.live && turn:
 		h.sendLocked(h.ledger.vouch(in.rec.ID))
-	case !s.live && was == service.InstanceLive:
+	case !s.live && was == workload.InstanceLive:
 		in.lived = in.liveFor()
-		in.state, in.liveSince = service.InstanceStarting, time.Time{}
+		in.state, in.liveSince = workload.InstanceStarting, time.Time{}
 	}
 	s = in.listenLocked(s, h.cfg.Timing.DeafFor)
 	changed := in.state != was || in.deaf

@@ -9,6 +9,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // outgoing is what the leader has not been told yet: instances that changed
@@ -102,7 +103,7 @@ func reportOf(in *instance) *pb.InstanceReport {
 	if in.rec.Port != 0 {
 		r.Address = in.addr.String()
 	}
-	if in.state == service.InstanceLive {
+	if in.state == workload.InstanceLive {
 		r.LiveFor = durationpb.New(in.liveFor())
 	} else {
 		r.LastLines = in.lastLines

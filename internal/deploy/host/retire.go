@@ -5,13 +5,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // beginRetireLocked withdraws an instance: no credit is granted any more, and
 // every gateway is told.
 func (h *Host) beginRetireLocked(in *instance) {
-	in.retiring, in.state = true, service.InstanceDraining
+	in.retiring, in.state = true, workload.InstanceDraining
 	h.retired++
 	in.retired = h.retired
 	if !in.deaf {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // slot is one place for an instance. Its goroutine does one thing at a time;
@@ -101,7 +102,7 @@ func (s *slot) nextLocked(closing bool, now time.Time) deed {
 			return deed{wait: wait}
 		}
 		return deed{start: true}
-	case current != nil && current.state == service.InstanceLive && old != nil:
+	case current != nil && current.state == workload.InstanceLive && old != nil:
 		if wait := s.rec.Assignment.Dwell - current.liveFor(); wait > 0 {
 			return deed{wait: wait}
 		}

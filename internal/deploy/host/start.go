@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -16,7 +16,7 @@ import (
 // that exited, and tried again after the back-off.
 func (h *Host) start(s *slot) {
 	h.mu.Lock()
-	id := service.InstanceID(mint(h.cfg.Now), h.cfg.Name, s.id(), s.rec.Assignment.Minted)
+	id := workload.InstanceID(mint(h.cfg.Now), h.cfg.Name, s.id(), s.rec.Assignment.Minted)
 	r := record{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: h.boot}
 	before := lastEnded(s)
 	h.mu.Unlock()
@@ -37,7 +37,7 @@ func (h *Host) start(s *slot) {
 	h.touchLocked(in)
 	if err != nil {
 		h.log.Error("cannot start an instance", "slot", s.id(), "error", err)
-		in.state, in.detail = service.InstanceExited, err.Error()
+		in.state, in.detail = workload.InstanceExited, err.Error()
 		in.hostError = !errors.Is(err, errcode.Invalid) ||
 			errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.ENOMEM)
 		close(in.gone)

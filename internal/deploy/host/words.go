@@ -21,7 +21,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 const (
@@ -187,14 +187,14 @@ type saidDependency struct {
 }
 
 // word is what is said, in the core's form.
-func (s said) word() (service.Word, error) {
-	w := service.Word{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
+func (s said) word() (workload.Word, error) {
+	w := workload.Word{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
 	for _, name := range slices.Sorted(maps.Keys(s.Dependencies)) {
-		degraded, err := service.Thousandths(s.Dependencies[name].Degraded)
+		degraded, err := workload.Thousandths(s.Dependencies[name].Degraded)
 		if err != nil {
 			return w, fmt.Errorf("dependency %q: %w", name, err)
 		}
-		w.Dependencies = append(w.Dependencies, service.DependencyWord{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
+		w.Dependencies = append(w.Dependencies, workload.DependencyWord{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
 	}
 	return w, w.Check()
 }
@@ -218,7 +218,7 @@ func (w *words) put(rw http.ResponseWriter, r *http.Request) {
 	case err == nil && dec.More():
 		err = errors.New("there is more than one value")
 	}
-	word := service.Word{}
+	word := workload.Word{}
 	if err == nil {
 		word, err = s.word()
 	}
@@ -242,7 +242,7 @@ func (w *words) get(rw http.ResponseWriter, r *http.Request) {
 	}
 	w.h.mu.Lock()
 	in := w.h.instances[id]
-	var word service.Word
+	var word workload.Word
 	if in != nil {
 		word = in.word
 	}
@@ -278,7 +278,7 @@ func (w *words) refuse(rw http.ResponseWriter, reason string, status int, text s
 
 // heed takes an instance's word, and has the leader told. False says that no
 // such instance runs.
-func (h *Host) heed(id string, word service.Word) bool {
+func (h *Host) heed(id string, word workload.Word) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	in := h.instances[id]

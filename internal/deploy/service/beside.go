@@ -1,12 +1,14 @@
 package service
 
+import "github.com/fairlead-platform/fairlead/internal/model/workload"
+
 // EffectHold notes in a saga until when, as RFC 3339, what is to end has time
 // to, while requests are held for what comes after it.
 const EffectHold = "hold until"
 
 // Process is an instance, and the revision that it is of.
 type Process struct {
-	Instance
+	workload.Instance
 	// Of is the name of the revision, and of which life where that is an earlier one.
 	Of string
 }
@@ -16,7 +18,7 @@ type Process struct {
 func (s *Snapshot) Beside(name string, w *World) []Process {
 	var out []Process
 	for _, i := range w.Of[s.Service] {
-		if w.IsRetired(i.Host) || i.State == InstanceExited {
+		if w.IsRetired(i.Host) || i.State == workload.InstanceExited {
 			continue
 		}
 		of := i.Revision

@@ -3,6 +3,8 @@ package service
 import (
 	"cmp"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Missing are credits of live instances that a gateway has which their hosts do
@@ -17,10 +19,10 @@ type Missing struct {
 }
 
 // MissingCredits of the instances, by gateway, in order.
-func MissingCredits(instances []Instance, revisions []Revision, w *World) []Missing {
+func MissingCredits(instances []workload.Instance, revisions []Revision, w *World) []Missing {
 	by, of := map[string]int{}, 0 // :: gateway name → credits
 	for _, i := range instances {
-		if i.State != InstanceLive || !w.Hosts[i.Host].Heard() {
+		if i.State != workload.InstanceLive || !w.Hosts[i.Host].Heard() {
 			continue
 		}
 		at := slices.IndexFunc(revisions, func(r Revision) bool { return r.Owns(i) })

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // Author says who wrote a generation, and when. It decides nothing.
@@ -66,11 +68,11 @@ func Deploy(old *Desired, name string, e DeployEdit, today Catalog, revs []Revis
 func normalizeHostNames(service string, names []string) ([]string, error) {
 	var out []string
 	for _, h := range names {
-		n, err := NormalizeHostName(service, h)
+		n, err := naming.NormalizeHostName(service, h)
 		if err != nil {
 			return nil, err
 		}
-		if n != LocalHost(service) {
+		if n != naming.LocalHost(service) {
 			out = append(out, n)
 		}
 	}
@@ -81,12 +83,12 @@ func normalizeHostNames(service string, names []string) ([]string, error) {
 // setTraffic edits what NoTraffic and Tag name, and keeps the rest.
 func (d *Desired) setTraffic(e DeployEdit, today Catalog) error {
 	if e.NoTraffic && e.Template.Handover == HandoverExclusive {
-		return refuse("deploy it with traffic", "a revision without traffic cannot run beside the one that serves: its handover is %s", HandoverExclusive)
+		return naming.Invalidf("deploy it with traffic", "a revision without traffic cannot run beside the one that serves: its handover is %s", HandoverExclusive)
 	}
 	if e.NoTraffic {
 		pinned := pin(today)
 		if len(pinned) == 0 {
-			return refuse("deploy it without --no-traffic first", "nothing of service %s serves yet: there is no traffic to keep where it is", d.Service)
+			return naming.Invalidf("deploy it without --no-traffic first", "nothing of service %s serves yet: there is no traffic to keep where it is", d.Service)
 		}
 		d.Traffic = pinned
 	}
@@ -96,7 +98,7 @@ func (d *Desired) setTraffic(e DeployEdit, today Catalog) error {
 		}
 		return nil
 	}
-	if err := CheckTag(d.Service, e.Tag); err != nil {
+	if err := naming.CheckTag(d.Service, e.Tag); err != nil {
 		return err
 	}
 	d.tagLatest(e.Tag)

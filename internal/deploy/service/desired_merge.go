@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // DeployFlags are the flags that a person gave; nil means not given, which
@@ -64,13 +66,13 @@ func (f DeployFlags) mergeEnv(t *Template) error {
 		if !assigned {
 			removed, ok := strings.CutSuffix(e, "-")
 			if !ok {
-				return refuse("say "+name+"=VALUE to set it, "+name+"- to remove it", "--env %q sets and removes nothing", e)
+				return naming.Invalidf("say "+name+"=VALUE to set it, "+name+"- to remove it", "--env %q sets and removes nothing", e)
 			}
 			delete(t.Env, removed)
 			continue
 		}
 		if name == "" {
-			return refuse("say NAME="+value, "an environment variable needs a name: --env %q has none", e)
+			return naming.Invalidf("say NAME="+value, "an environment variable needs a name: --env %q has none", e)
 		}
 		if err := CheckEnvName(name); err != nil {
 			return err

@@ -9,6 +9,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 func TestAServiceNameIsADNSLabelThatLeavesRoomForRevisionsAndTags(t *testing.T) {
@@ -17,7 +19,7 @@ func TestAServiceNameIsADNSLabelThatLeavesRoomForRevisionsAndTags(t *testing.T) 
 		"": false, strings.Repeat("a", 50): false, "Hello": false, "-a": false, "a-": false,
 		"a.b": false, "a_b": false, "blue---hello": false, "héllo": false, "a b": false,
 	} {
-		if err := CheckServiceName(name); (err == nil) != ok {
+		if err := naming.CheckServiceName(name); (err == nil) != ok {
 			t.Errorf("CheckServiceName(%q) = %v, accepted shall be %v", name, err, ok)
 		}
 	}
@@ -43,7 +45,7 @@ func TestAHostNameIsPlainDNSAndNotAnotherServices(t *testing.T) {
 		{strings.Repeat("a", 64) + ".com", ""},
 		{strings.Repeat("a.", 127) + "com", ""},
 	} {
-		got, err := NormalizeHostName("hello", c.in)
+		got, err := naming.NormalizeHostName("hello", c.in)
 		if got != c.want || (err == nil) != (c.want != "") {
 			t.Errorf("NormalizeHostName(%q) = %q, %v; want %q", c.in, got, err, c.want)
 		}
@@ -55,14 +57,14 @@ func FuzzAHostNameThatIsAcceptedStaysAccepted(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, in string) {
-		once, err := NormalizeHostName("hello", in)
+		once, err := naming.NormalizeHostName("hello", in)
 		if err != nil {
 			return
 		}
-		if twice, err := NormalizeHostName("hello", once); err != nil || twice != once {
+		if twice, err := naming.NormalizeHostName("hello", once); err != nil || twice != once {
 			t.Fatalf("%q became %q, and then %q, %v", in, once, twice, err)
 		}
-		if strings.HasSuffix(once, "."+localDomain) && !strings.HasSuffix("."+once, "."+LocalHost("hello")) {
+		if strings.HasSuffix(once, "."+naming.LocalDomain) && !strings.HasSuffix("."+once, "."+naming.LocalHost("hello")) {
 			t.Fatalf("%q is another service's", once)
 		}
 	})
@@ -109,7 +111,7 @@ func TestWhatCannotRunIsRefusedWithItsReason(t *testing.T) {
 			}
 			continue
 		}
-		var in *InputError
+		var in *naming.InputError
 		if !errors.As(err, &in) || !strings.Contains(in.Problem, c.want) {
 			t.Errorf("%s: got %v, want an InputError that says %q", name, err, c.want)
 		}
@@ -359,18 +361,18 @@ func TestWhatServesIsSaidInASentence(t *testing.T) {
 }
 
 func TestNamesThatAreMadeOfANameFitIntoALabel(t *testing.T) {
-	name := strings.Repeat("s", MaxServiceName)
-	if len(name+"-00001") > maxLabel {
+	name := strings.Repeat("s", naming.MaxServiceName)
+	if len(name+"-00001") > naming.MaxLabel {
 		t.Error("a revision does not fit")
 	}
-	tag := strings.Repeat("t", maxLabel-MaxServiceName-len(tagSeparator))
-	if err := CheckTag(name, tag); err != nil {
+	tag := strings.Repeat("t", naming.MaxLabel-naming.MaxServiceName-len(naming.TagSeparator))
+	if err := naming.CheckTag(name, tag); err != nil {
 		t.Error(err)
 	}
-	if got := URL(TagHost("blue", LocalHost("hello")), 8080); got != "http://blue---hello.localhost:8080/" {
+	if got := naming.URL(naming.TagHost("blue", naming.LocalHost("hello")), 8080); got != "http://blue---hello.localhost:8080/" {
 		t.Error(got)
 	}
-	if got := URL("hello.localhost", 80); got != "http://hello.localhost/" {
+	if got := naming.URL("hello.localhost", 80); got != "http://hello.localhost/" {
 		t.Error(got)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // LatestRevision stands, in a verb, for the latest revision, whichever it is.
@@ -25,7 +26,7 @@ func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revis
 		return Desired{}, err
 	}
 	if len(parts)+len(tags) == 0 {
-		return Desired{}, refuse("say REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic is named: there is nothing to change")
+		return Desired{}, naming.Invalidf("say REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic is named: there is nothing to change")
 	}
 	list, err := d.divided(parts, tags, known)
 	if err != nil {
@@ -47,7 +48,7 @@ func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revis
 		next.Before = &before
 	}
 	if !changes {
-		return Desired{}, refuse("", "the traffic of service %s is asked to be so already", d.Service)
+		return Desired{}, naming.Invalidf("", "the traffic of service %s is asked to be so already", d.Service)
 	}
 	return next, next.Check()
 }
@@ -69,7 +70,7 @@ func (d Desired) divided(parts []Target, tags map[string]string, known []Revisio
 // stands refuses verbs on a tombstone.
 func (d Desired) stands() error {
 	if d.Deleted || d.Service == "" {
-		return refuse("deploy it first", "service %q is not there, or is being deleted", d.Service)
+		return naming.Invalidf("deploy it first", "service %q is not there, or is being deleted", d.Service)
 	}
 	return nil
 }
@@ -91,13 +92,13 @@ func (d Desired) shares(parts []Target, known []Revision) ([]Target, error) {
 			return nil, err
 		}
 		if slices.ContainsFunc(out, func(t Target) bool { return t.Revision == name }) {
-			return nil, refuse("name each revision once", "revision %s is given two shares", cmp.Or(name, LatestRevision))
+			return nil, naming.Invalidf("name each revision once", "revision %s is given two shares", cmp.Or(name, LatestRevision))
 		}
 		sum += p.Percent
 		out = append(out, Target{Revision: name, Percent: p.Percent, Tag: p.Tag})
 	}
 	if sum != 100 {
-		return nil, refuse("name every share, the one that stays as well", "the traffic adds up to %d percent, not 100", sum)
+		return nil, naming.Invalidf("name every share, the one that stays as well", "the traffic adds up to %d percent, not 100", sum)
 	}
 	for _, t := range standing {
 		if t.Tag != "" {
@@ -115,15 +116,15 @@ func usable(name string, known []Revision) (string, error) {
 	}
 	r, ok := find(known, name)
 	if !ok {
-		return "", refuse("list them by: fairlead revisions", "there is no revision %q", name)
+		return "", naming.Invalidf("list them by: fairlead revisions", "there is no revision %q", name)
 	}
 	switch r.State {
 	case RevisionFailed:
-		return "", refuse("deploy again, or name another one", "revision %s failed (%s): no traffic is sent to it", name, cmp.Or(r.Reason, "its deploy did not end"))
+		return "", naming.Invalidf("deploy again, or name another one", "revision %s failed (%s): no traffic is sent to it", name, cmp.Or(r.Reason, "its deploy did not end"))
 	case RevisionRetired:
-		return "", refuse("bring it back with its configuration by: fairlead rollback "+r.Service+" --to "+name, "revision %s is retired (%s)", name, cmp.Or(r.Reason, "nothing referred to it"))
+		return "", naming.Invalidf("bring it back with its configuration by: fairlead rollback "+r.Service+" --to "+name, "revision %s is retired (%s)", name, cmp.Or(r.Reason, "nothing referred to it"))
 	case RevisionPending:
-		return "", refuse("wait for its deploy, or say "+LatestRevision, "revision %s is not ready yet: its deploy has not ended", name)
+		return "", naming.Invalidf("wait for its deploy, or say "+LatestRevision, "revision %s is not ready yet: its deploy has not ended", name)
 	}
 	return name, nil
 }
@@ -152,12 +153,12 @@ func tagged(list []Target, tag, revision string) []Target {
 }
 
 func (d Desired) moveTag(list []Target, tag, revision string, known []Revision) ([]Target, error) {
-	if err := CheckTag(d.Service, tag); err != nil {
+	if err := naming.CheckTag(d.Service, tag); err != nil {
 		return nil, err
 	}
 	held := slices.ContainsFunc(list, func(t Target) bool { return t.Tag == tag })
 	if revision == "" && !held {
-		return nil, refuse("", "service %s has no tag %q to remove", d.Service, tag)
+		return nil, naming.Invalidf("", "service %s has no tag %q to remove", d.Service, tag)
 	}
 	list = slices.Clone(list)
 	for i := range list {
@@ -204,9 +205,9 @@ func (d Desired) oneOfEachGroup(known []Revision) error {
 		}
 		if other, taken := of[group]; taken && other != name {
 			if d.Template.Handover == HandoverExclusive {
-				return refuse("send all traffic to one of them", "revisions %s and %s cannot run beside each other: their handover is %s", other, cmp.Or(t.Revision, LatestRevision), HandoverExclusive)
+				return naming.Invalidf("send all traffic to one of them", "revisions %s and %s cannot run beside each other: their handover is %s", other, cmp.Or(t.Revision, LatestRevision), HandoverExclusive)
 			}
-			return refuse("give revisions groups of their own to divide traffic among them",
+			return naming.Invalidf("give revisions groups of their own to divide traffic among them",
 				"revisions %s and %s share the request group %q, where one of them answers at a time", other, cmp.Or(t.Revision, LatestRevision), group)
 		}
 		of[group] = name
@@ -248,7 +249,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 	}
 	now := c.newestServing(revs)
 	if now.Name == "" {
-		return RollbackChoice{}, refuse("", "nothing serves %s yet: there is nothing to go back from", d.Service)
+		return RollbackChoice{}, naming.Invalidf("", "nothing serves %s yet: there is nothing to go back from", d.Service)
 	}
 	if older, percent := c.leadBefore(now, revs); percent > 0 {
 		reason := fmt.Sprintf("it serves %s beside %s", percentText(percent), now.Name)
@@ -262,7 +263,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), now.Name)
 		return RollbackChoice{Revision: r.Name, Reason: reason, Warm: r.warm(d)}, nil
 	}
-	return RollbackChoice{}, refuse("name one by --to; list them by: fairlead revisions "+d.Service,
+	return RollbackChoice{}, naming.Invalidf("name one by --to; list them by: fairlead revisions "+d.Service,
 		"no revision that served before %s is known: there is nothing to go back to", now.Name)
 }
 
@@ -270,11 +271,11 @@ func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoi
 	r, ok := find(revs, to)
 	switch {
 	case !ok:
-		return RollbackChoice{}, refuse("list them by: fairlead revisions "+d.Service, "there is no revision %q", to)
+		return RollbackChoice{}, naming.Invalidf("list them by: fairlead revisions "+d.Service, "there is no revision %q", to)
 	case r.State == RevisionPending:
-		return RollbackChoice{}, refuse("wait for its deploy, or end it by: fairlead abort "+d.Service, "revision %s is not ready yet: its deploy has not ended", to)
+		return RollbackChoice{}, naming.Invalidf("wait for its deploy, or end it by: fairlead abort "+d.Service, "revision %s is not ready yet: its deploy has not ended", to)
 	case c.alone(to) && d.pinnedTo(to):
-		return RollbackChoice{}, refuse("", "revision %s serves all traffic already, and traffic is pinned to it", to)
+		return RollbackChoice{}, naming.Invalidf("", "revision %s serves all traffic already, and traffic is pinned to it", to)
 	}
 	served := slices.ContainsFunc(c.Earlier, func(e EarlierTraffic) bool { return e.Revision == to }) || c.Serves(to)
 	reason := "it was named"
@@ -377,12 +378,12 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 	}
 	if len(kinds) == 0 {
 		if ending {
-			return Desired{}, refuse("", "what was in progress of service %s is being ended already", d.Service)
+			return Desired{}, naming.Invalidf("", "what was in progress of service %s is being ended already", d.Service)
 		}
-		return Desired{}, refuse("to go back to what served before: fairlead rollback "+d.Service, "nothing of service %s is in progress: there is nothing to abort", d.Service)
+		return Desired{}, naming.Invalidf("to go back to what served before: fairlead rollback "+d.Service, "nothing of service %s is in progress: there is nothing to abort", d.Service)
 	}
 	if kinds[WorkScale] && len(kinds) == 1 && (c.Instances == 0 || c.Instances == d.Instances) {
-		return Desired{}, refuse("say the number that you want: fairlead scale "+d.Service+" N",
+		return Desired{}, naming.Invalidf("say the number that you want: fairlead scale "+d.Service+" N",
 			"service %s is being brought to %d instances, and no other number is known to go back to", d.Service, d.Instances)
 	}
 	next := d.next(Author{})
@@ -417,7 +418,7 @@ func Pause(d Desired) (Desired, error) {
 		return Desired{}, err
 	}
 	if d.Paused {
-		return Desired{}, refuse("go on by: fairlead resume "+d.Service, "service %s is paused already", d.Service)
+		return Desired{}, naming.Invalidf("go on by: fairlead resume "+d.Service, "service %s is paused already", d.Service)
 	}
 	next := d.beside(Author{})
 	next.Paused = true
@@ -430,7 +431,7 @@ func Resume(d Desired) (Desired, error) {
 		return Desired{}, err
 	}
 	if !d.Paused {
-		return Desired{}, refuse("", "service %s is not paused: there is nothing to resume", d.Service)
+		return Desired{}, naming.Invalidf("", "service %s is not paused: there is nothing to resume", d.Service)
 	}
 	next := d.beside(Author{})
 	next.Paused = false

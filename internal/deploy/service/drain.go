@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // ErrNoRoom says that hosts are connected and none of them takes an instance.
@@ -109,7 +111,7 @@ func (w *World) DrainText(host string) string {
 	running := map[string]int{} // :: service name → its processes
 	n := 0
 	for _, i := range w.Hosts[host].Instances {
-		if i.State != InstanceExited {
+		if i.State != workload.InstanceExited {
 			running[i.Service]++
 			n++
 		}

@@ -3,13 +3,15 @@ package service
 import (
 	"errors"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // twoHosts is a world of hosts a and b that are heard and run nothing.
 func twoHosts() *World {
-	w := &World{Hosts: map[string]HostState{}, Draining: map[string]bool{}}
+	w := &World{Hosts: map[string]workload.HostState{}, Draining: map[string]bool{}}
 	for _, name := range []string{"a", "b"} {
-		w.Hosts[name] = HostState{Host: Host{Name: name, Zone: name}, Connected: true, Reported: true}
+		w.Hosts[name] = workload.HostState{Host: workload.Host{Name: name, Zone: name}, Connected: true, Reported: true}
 	}
 	return w
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // EndsEvery is how often the history tells of one slot at most.
@@ -51,7 +53,7 @@ func (s *Snapshot) Ends(w *World) []End {
 
 // lastOf is a slot's newest process, by round and restarts, and how many of
 // that round have ended by themselves.
-func lastOf(list []Instance, host string) (last Instance, ended int, ok bool) {
+func lastOf(list []workload.Instance, host string) (last workload.Instance, ended int, ok bool) {
 	for _, i := range list {
 		if i.Host != host || ok && cmp.Or(cmp.Compare(i.Round, last.Round), cmp.Compare(i.Restarts, last.Restarts)) < 0 {
 			continue
@@ -59,21 +61,21 @@ func lastOf(list []Instance, host string) (last Instance, ended int, ok bool) {
 		last, ok = i, true
 	}
 	ended = last.Restarts
-	if last.State == InstanceExited {
+	if last.State == workload.InstanceExited {
 		ended++
 	}
 	return last, ended, ok
 }
 
-func howEnded(i Instance) string {
-	if i.State == InstanceExited {
+func howEnded(i workload.Instance) string {
+	if i.State == workload.InstanceExited {
 		return EndText(cmp.Or(i.Detail, i.ExitStatus), i.LastLines)
 	}
 	return i.Before
 }
 
 func (s *Snapshot) planEnds(w *World) Work {
-	if !slices.ContainsFunc(w.Of[s.Service], func(i Instance) bool { return i.Restarts > 0 || i.State == InstanceExited }) {
+	if !slices.ContainsFunc(w.Of[s.Service], func(i workload.Instance) bool { return i.Restarts > 0 || i.State == workload.InstanceExited }) {
 		return Work{} // as ever, and cheaply
 	}
 	if ends := s.Ends(w); len(ends) > 0 {

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // displaced reports whether r must stay stopped because another revision has the traffic and one
@@ -16,12 +19,12 @@ func (s *Snapshot) displaced(r Revision) bool {
 // Predecessors returns the processes that must exit before a process of the exclusive revision r
 // starts: every process of the service outside r's current slots. Processes on retired hosts are
 // assumed to have exited.
-func (r Revision) Predecessors(w *World) []Instance {
-	return slices.DeleteFunc(slices.Clone(w.Of[r.Service]), func(i Instance) bool {
+func (r Revision) Predecessors(w *World) []workload.Instance {
+	return slices.DeleteFunc(slices.Clone(w.Of[r.Service]), func(i workload.Instance) bool {
 		current := r.Owns(i) && slices.ContainsFunc(r.Slots, func(s Slot) bool {
 			return s.ID == i.Slot && s.Host == i.Host
 		})
-		return current || i.State == InstanceExited || w.IsRetired(i.Host)
+		return current || i.State == workload.InstanceExited || w.IsRetired(i.Host)
 	})
 }
 
@@ -30,11 +33,11 @@ func (r Revision) Predecessors(w *World) []Instance {
 const exclusiveStrayAfter = 2 * time.Second
 
 // strayDelay returns how long a process may run without a slot before it is stopped.
-func (s *Snapshot) strayDelay(i Instance, w *World) time.Duration {
+func (s *Snapshot) strayDelay(i workload.Instance, w *World) time.Duration {
 	switch lead := s.Revision(Lead(s.Catalog.Value.Traffic)).Value; {
 	case s.startBlocked(lead, w):
 		return 0 // requests are queued until the strays have stopped
-	case lead.Exclusive() && i.State != InstanceDraining:
+	case lead.Exclusive() && i.State != workload.InstanceDraining:
 		return exclusiveStrayAfter
 	}
 	return StrayAfter
@@ -45,7 +48,7 @@ func (r Revision) ReplaceSlots(old []Slot) Revision {
 	r.Leaving, r.Slots = slices.Concat(r.Leaving, old), slices.Clone(r.Slots)
 	for i, s := range r.Slots {
 		if slices.Contains(old, s) {
-			r.Slots[i].ID = SlotID(r.Name, r.NextIndex)
+			r.Slots[i].ID = workload.SlotID(r.Name, r.NextIndex)
 			r.NextIndex++
 		}
 	}
@@ -63,7 +66,7 @@ func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 		r, pinned := find(revs, t.Revision)
 		rollback := d.pinnedTo(r.Name) && r.Force == d.Force && r.Template.equal(d.Template)
 		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
-			return refuse("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
+			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
 				"traffic is pinned to %s, which an exclusive handover must stop; nothing was changed",
 				r.Name)
 		}

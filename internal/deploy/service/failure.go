@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Release failures are caused by the deployed program or its settings. They are not retried.
@@ -88,8 +90,8 @@ func (s *Snapshot) RolloutIncomplete(r Revision) bool {
 func (r Revision) CrashingSlots(w *World) []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
 		all := r.Processes(s.ID, w)
-		return slices.ContainsFunc(all, func(i Instance) bool { return i.State == InstanceLive }) ||
-			!slices.ContainsFunc(all, func(i Instance) bool { return i.Restarts > 0 })
+		return slices.ContainsFunc(all, func(i workload.Instance) bool { return i.State == workload.InstanceLive }) ||
+			!slices.ContainsFunc(all, func(i workload.Instance) bool { return i.Restarts > 0 })
 	})
 }
 
@@ -104,7 +106,7 @@ func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 		backingOff := r.Open() && !r.RetryAt.IsZero() && r.Generation > d.Aborted
 		return d.BlockedBy(r) || rollout && backingOff
 	}) {
-		return Desired{}, refuse("run `fairlead status "+d.Service+"` to see its rollout",
+		return Desired{}, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",
 			"service %s has no failed deploy to retry", d.Service)
 	}
 	next := d.next(Author{})

@@ -1,6 +1,10 @@
 package service
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
 
 // HealthState is a service's ability to serve requests, independent of any rollout.
 type HealthState string
@@ -141,7 +145,7 @@ func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHe
 			verdict = InstanceHealthy
 		}
 		state := w.ProcessState(i)
-		if state == InstanceLive || state == InstanceStarting && verdict == InstanceUnhealthy {
+		if state == workload.InstanceLive || state == workload.InstanceStarting && verdict == InstanceUnhealthy {
 			best = max(best, verdict)
 		}
 	}
@@ -157,15 +161,15 @@ func (w *World) HostUnreachable(host string) bool {
 
 // States that ProcessState returns in place of a host's outdated report.
 const (
-	InstanceHostUnreachable InstanceState = "host-unreachable"
-	InstanceHostRetired     InstanceState = "host-retired"
-	InstanceHostRevoked     InstanceState = "host-revoked"
+	InstanceHostUnreachable workload.InstanceState = "host-unreachable"
+	InstanceHostRetired     workload.InstanceState = "host-retired"
+	InstanceHostRevoked     workload.InstanceState = "host-revoked"
 )
 
 // ProcessState returns the state to show for a process.
-func (w *World) ProcessState(i Instance) InstanceState {
+func (w *World) ProcessState(i workload.Instance) workload.InstanceState {
 	switch {
-	case i.State == InstanceExited:
+	case i.State == workload.InstanceExited:
 	case w.IsRetired(i.Host):
 		return InstanceHostRetired
 	case w.Revoked[i.Host]:

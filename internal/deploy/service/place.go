@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // ErrNoHost says that no host is connected.
@@ -21,7 +23,7 @@ func (r Revision) Grow(n int, w *World) (Revision, error) {
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
-		r.Slots = append(r.Slots, Slot{ID: SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+		r.Slots = append(r.Slots, Slot{ID: workload.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
 		r.NextIndex++
 	}
 	return r, nil
@@ -54,9 +56,6 @@ func (r Revision) Forget(slot string) Revision {
 	r.Leaving = slices.DeleteFunc(slices.Clone(r.Leaving), func(s Slot) bool { return s.ID == slot })
 	return r
 }
-
-// Heard says that what the host reported can be taken for what is.
-func (h HostState) Heard() bool { return h.Connected && h.Silent < BehindAfter }
 
 // Heard says that the gateway follows and speaks: what it acknowledged is what it does.
 func (g KnownGateway) Heard() bool { return g.State != nil && g.State.Connected && !g.Behind() }
@@ -98,7 +97,7 @@ func (w *World) IsRetired(host string) bool {
 // OnGone are slots on hosts that are gone, while another host is heard.
 // A lost host may still run its processes, so an exclusive revision only leaves retired hosts.
 func (r Revision) OnGone(w *World) []Slot {
-	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), HostState.Heard) {
+	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), workload.HostState.Heard) {
 		return nil
 	}
 	var out []Slot
@@ -130,9 +129,9 @@ func (r Revision) LeaveGone(w *World) Revision {
 	return r
 }
 
-func pickHost(slots []Slot, w *World) (Host, error) {
+func pickHost(slots []Slot, w *World) (workload.Host, error) {
 	zones, hosts := count(slots)
-	var best *HostState
+	var best *workload.HostState
 	for _, h := range w.Hosts {
 		if !h.Heard() || w.TakesNone(h.Name) != "" {
 			continue
@@ -147,7 +146,7 @@ func pickHost(slots []Slot, w *World) (Host, error) {
 		}
 	}
 	if best == nil {
-		return Host{}, w.noHost()
+		return workload.Host{}, w.noHost()
 	}
 	return best.Host, nil
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // out reports whether a slot's processes are all out of rotation by what is
@@ -14,7 +16,7 @@ func (r Revision) out(s Slot, w *World) bool {
 	}
 	some := false
 	for _, i := range r.Processes(s.ID, w) {
-		if i.State == InstanceExited {
+		if i.State == workload.InstanceExited {
 			continue
 		}
 		if some = true; !w.Out(i.Service, i.ID) {
@@ -48,11 +50,11 @@ func (r Revision) WorstFirst(slots []Slot, w *World) []Slot {
 // standing is how well a slot's processes do by what is believed of them; the
 // worst is 0.
 func (r Revision) standing(s Slot, w *World) int {
-	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, w)), func(i Instance) bool { return i.State == InstanceExited })
+	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, w)), func(i workload.Instance) bool { return i.State == workload.InstanceExited })
 	switch {
 	case len(running) == 0 || r.out(s, w):
 		return 0
-	case w.Doubts != nil && slices.ContainsFunc(running, func(i Instance) bool { return w.Doubts(i.Service, i.ID) }):
+	case w.Doubts != nil && slices.ContainsFunc(running, func(i workload.Instance) bool { return w.Doubts(i.Service, i.ID) }):
 		return 1
 	}
 	return 2
@@ -74,7 +76,7 @@ func (w *World) PoorHosts() map[string]string {
 	for _, h := range w.Hosts {
 		for _, i := range h.Instances {
 			switch {
-			case i.State != InstanceLive:
+			case i.State != workload.InstanceLive:
 			case w.Out(i.Service, i.ID):
 				add(fails, h.Name, i.Service)
 			default:

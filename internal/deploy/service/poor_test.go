@@ -5,12 +5,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // judgedWorld has hosts, each with live instances, written as "host:service+"
 // for one in rotation and "host:service-" for one that is out.
 func judgedWorld(text string) *World {
-	w := &World{Hosts: map[string]HostState{}, Instances: map[string][]Instance{}}
+	w := &World{Hosts: map[string]workload.HostState{}, Instances: map[string][]workload.Instance{}}
 	out := map[string]bool{} // :: instance
 	for i, x := range strings.Fields(text) {
 		host, name, _ := strings.Cut(x, ":")
@@ -18,11 +20,11 @@ func judgedWorld(text string) *World {
 		out[id] = strings.HasSuffix(name, "-")
 		name = strings.TrimRight(name, "+-")
 		h := w.Hosts[host]
-		h.Host, h.Connected, h.Reported = Host{Name: host, Zone: host[:1]}, true, true
+		h.Host, h.Connected, h.Reported = workload.Host{Name: host, Zone: host[:1]}, true, true
 		if name != "" {
-			in := Instance{ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: InstanceLive}
+			in := workload.Instance{ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: workload.InstanceLive}
 			h.Instances = append(h.Instances, in)
-			w.Instances[in.Slot] = []Instance{in}
+			w.Instances[in.Slot] = []workload.Instance{in}
 		}
 		w.Hosts[host] = h
 	}
@@ -35,7 +37,7 @@ func judgedWorld(text string) *World {
 func (w *World) revision(name string) Revision {
 	r := Revision{Name: name + "-00001", Service: name}
 	for i := range 10 {
-		id := SlotID(r.Name, i)
+		id := workload.SlotID(r.Name, i)
 		if ps := w.Instances[id]; len(ps) > 0 {
 			r.Slots = append(r.Slots, Slot{ID: id, Host: ps[0].Host, Zone: ps[0].Host[:1]})
 		}
@@ -91,7 +93,7 @@ func TestARestartBeginsWithWhoIsOutAndEndsWithWhoDoesWell(t *testing.T) {
 	}
 	w := judgedWorld("a:s+ b:s+")
 	r := w.revision("s")
-	w.Instances[r.Slots[1].ID][0].State = InstanceExited
+	w.Instances[r.Slots[1].ID][0].State = workload.InstanceExited
 	if got := r.WorstFirst(r.Slots, w); got[0].ID != "s-00001.1" {
 		t.Errorf("nothing runs in the second slot, and first is %s", got[0].ID)
 	}

@@ -5,18 +5,16 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// BehindAfter is the silence after which a gateway is behind.
-const BehindAfter = 5 * time.Second
-
 // Behind says that nothing was heard of the gateway for so long that nobody
 // waits for it. It may still route by what it held.
-func (g KnownGateway) Behind() bool { return g.Silent >= BehindAfter }
+func (g KnownGateway) Behind() bool { return g.Silent >= workload.BehindAfter }
 
 // holds are the tables that it may route by, as last told: by itself since the
 // leader started, else by the record.
@@ -82,7 +80,7 @@ type Reach struct {
 	All bool
 	// revisions :: revision → name of a gateway, or "" for the plan in force
 	revisions map[string]string
-	splits    []view.Split // that lead to them
+	splits    []routetable.Split // that lead to them
 	// by names a gateway for which it cannot be told.
 	by      string
 	callers func(revision string) routing.Pickers // nil: there are none
@@ -114,12 +112,12 @@ func (r Reach) Revision(name string) (why string, reached bool) {
 
 // Process says the same of one process: a plan that names another life of its
 // revision's name does not lead to it.
-func (r Reach) Process(i Instance) (why string, reached bool) {
+func (r Reach) Process(i workload.Instance) (why string, reached bool) {
 	why, reached = r.Revision(i.Revision)
 	if r.All || !reached {
 		return why, reached
 	}
-	leads := func(s view.Split) bool {
+	leads := func(s routetable.Split) bool {
 		return s.Allows(i.Revision, i.Minted) || !slices.Contains(s.Allowed, i.Revision) && s.Revision == i.Revision
 	}
 	if !slices.ContainsFunc(r.splits, leads) {
@@ -161,7 +159,7 @@ func (s *Snapshot) callers(w *World) func(string) routing.Pickers {
 	return func(revision string) routing.Pickers {
 		var ids []string
 		for _, i := range w.Of[s.Service] {
-			if i.Revision == revision && i.State != InstanceExited {
+			if i.Revision == revision && i.State != workload.InstanceExited {
 				ids = append(ids, i.ID)
 			}
 		}
@@ -172,7 +170,7 @@ func (s *Snapshot) callers(w *World) func(string) routing.Pickers {
 	}
 }
 
-func (r *Reach) add(p view.Route, gateway string) {
+func (r *Reach) add(p routetable.Route, gateway string) {
 	if p.Deleted {
 		return
 	}
@@ -190,8 +188,8 @@ func (r *Reach) add(p view.Route, gateway string) {
 }
 
 // heldFrom gives the earlier plans that were in force at the counter or later.
-func (s *Snapshot) heldFrom(counter uint64) []view.Route {
-	var out []view.Route
+func (s *Snapshot) heldFrom(counter uint64) []routetable.Route {
+	var out []routetable.Route
 	ended := s.Routes.Version // the sequence at which the next plan came
 	for _, p := range s.Routes.Value.Earlier {
 		if ended <= counter {
@@ -205,7 +203,7 @@ func (s *Snapshot) heldFrom(counter uint64) []view.Route {
 
 // Publish is the routes record that puts plan in force after what is published
 // now. What no known gateway can hold any more is left out of Earlier.
-func (s *Snapshot) Publish(plan view.Route, sagaID, reason string, w *World) Routes {
+func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *World) Routes {
 	plan.Sequence = 0
 	next := Routes{Service: s.Service, Plan: plan, Saga: sagaID, Reason: reason}
 	if !s.Routes.Exists() {
@@ -237,12 +235,12 @@ func (s *Snapshot) kept(w *World) []PublishedPlan {
 // unreadPlans stands for what was published by a record that cannot be read
 // or is gone: every revision that was not retired may be in it.
 func (s *Snapshot) unreadPlans() []PublishedPlan {
-	var plan view.Route
+	var plan routetable.Route
 	for _, r := range s.Revisions {
 		if r.Value.State == RevisionRetired {
 			continue
 		}
-		plan.Splits = append(plan.Splits, view.Split{Revision: r.Value.Name, Group: r.Value.GroupOf(), Allowed: []string{r.Value.Name}})
+		plan.Splits = append(plan.Splits, routetable.Split{Revision: r.Value.Name, Group: r.Value.GroupOf(), Allowed: []string{r.Value.Name}})
 	}
 	if !s.Catalog.Exists() || len(plan.Splits) == 0 || s.Catalog.Value.Latest == "" {
 		return nil

@@ -9,36 +9,27 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Kinds of documents in the store, each named by what Name holds.
 const (
-	KindDesired  = "desired"  // service name
-	KindRevision = "revision" // revision name
-	KindSaga     = "saga"     // saga identity
-	KindRoutes   = "routes"   // service name
-	KindCatalog  = "catalog"  // service name
-	KindHostName = "hostname" // a host name: claimed by one service
-	KindGateway  = "gateway"  // gateway name: membership, entered before its first table is sent
-	KindHost     = "host"     // host name: membership
-	KindDrill    = "drill"    // ULID: what was exercised, and its verdict
-	KindEvent    = "event"    // service name + "." + ULID
-	KindToken    = "token"    // join token id
-	KindIdentity = "identity" // ROLE.NAME of an identity that joined or was issued
-	KindRevoked  = "revoked"  // ROLE.NAME of an identity that is refused
-	KindLeader   = "leader"   // "epoch", "beat"
-
-	KindContract   = "contract"   // service name: its health contract
-	KindTransition = "transition" // service name + "." + tick + "." + handle
-	KindProber     = "prober"     // prober name: membership, and what it looks at
-	KindPolicy     = "policy"     // service name + "." + ULID: a change of its health contract or its policy
-	KindGovernance = "governance" // service name: its policy
-	KindGuard      = "guard"      // service name: trips of its guard that a person decides
-	KindInstance   = "instance"   // instance: its row in the registry
-	KindExternal   = "external"   // service name: endpoints of somebody else's
-	KindHandles    = "handles"    // "instances": the first handle that was never given away
+	KindDesired    = "desired"    // service name
+	KindRevision   = "revision"   // revision name
+	KindSaga       = "saga"       // saga identity
+	KindRoutes     = "routes"     // service name
+	KindCatalog    = "catalog"    // service name
+	KindHostName   = "hostname"   // a host name: claimed by one service
+	KindGateway    = "gateway"    // gateway name: membership, entered before its first table is sent
+	KindHost       = "host"       // host name: membership
+	KindDrill      = "drill"      // ULID: what was exercised, and its verdict
+	KindToken      = "token"      // join token id
+	KindIdentity   = "identity"   // ROLE.NAME of an identity that joined or was issued
+	KindRevoked    = "revoked"    // ROLE.NAME of an identity that is refused
 	KindPopulation = "population" // "subscribers": how many there are known to be
+	KindLeader     = "leader"     // "epoch", "beat"
 )
 
 // Desired says what someone wants. It changes at any moment; Generation rises
@@ -172,7 +163,7 @@ type Routes struct {
 	Service string `json:"service"`
 	// Plan in force; its view.Route.Sequence is the document's version in the
 	// store and not kept inside.
-	Plan view.Route `json:"plan"`
+	Plan routetable.Route `json:"plan"`
 	// Earlier plans that some known gateway may still route by, newest first,
 	// each with the sequence at which it was published. Pruned only when every
 	// known gateway serves and keeps a later one.
@@ -189,13 +180,13 @@ type Routes struct {
 
 // Held says that the plan in force holds requests: they wait for what is to answer.
 func (r Routes) Held() bool {
-	return slices.ContainsFunc(r.Plan.Splits, func(p view.Split) bool { return p.Hold })
+	return slices.ContainsFunc(r.Plan.Splits, func(p routetable.Split) bool { return p.Hold })
 }
 
 // PublishedPlan is a plan that was in force from Sequence on.
 type PublishedPlan struct {
-	Sequence uint64     `json:"sequence"`
-	Plan     view.Route `json:"plan"`
+	Sequence uint64           `json:"sequence"`
+	Plan     routetable.Route `json:"plan"`
 }
 
 // Catalog is what the rest of the system treats as true about one service.
@@ -263,29 +254,7 @@ type Gateway struct {
 	Entered time.Time    `json:"entered"`
 }
 
-// Host is one known host.
-type Host struct {
-	Name    string    `json:"name"`
-	Zone    string    `json:"zone"`
-	Entered time.Time `json:"entered"`
-	// Retired says that a person ended its membership: nothing waits for it.
-	// The record stays, because slots may name it; attaching again ends it.
-	Retired bool `json:"retired,omitempty"`
-	// Draining says that a person wants nothing to run there.
-	Draining bool `json:"draining,omitempty"`
-	// IP is the address of the host's instances.
-	IP string `json:"ip,omitempty"`
-	// IPConfirmed is true if the host's connection comes from IP. It is not stored.
-	IPConfirmed bool `json:"-"`
-}
-
-// Event is one line of a service's history.
-type Event struct {
-	Service    string    `json:"service"`
-	At         time.Time `json:"at"`
-	Generation int32     `json:"generation,omitempty"`
-	Revision   string    `json:"revision,omitempty"`
-	Attempt    int32     `json:"attempt,omitempty"`
-	Kind       string    `json:"kind"` // e.g. "step", "routes", "instance", "needs-operator"
-	Text       string    `json:"text"`
+// HostsOf are all host names that lead to the service, its own first.
+func (d Desired) HostsOf() []string {
+	return append([]string{naming.LocalHost(d.Service)}, d.HostNames...)
 }

@@ -3,13 +3,13 @@ package service
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 func TestWhatAGatewayHeldBeforeItRefusedAnEntryStaysReached(t *testing.T) {
 	s := steady()
 	second(s, RevisionServing, "")
-	old := view.Route{Service: "s", Splits: []view.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
+	old := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
 	s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: old}}
 	w := calm(s)
 	if _, reached := s.MayRoute(w).Revision("s-00002"); reached {

@@ -7,8 +7,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // planRepairRoutes compares what is published with the catalog. With nothing
@@ -40,7 +41,7 @@ func (s *Snapshot) compareRoutes(w *World) int {
 	}
 	want := s.CatalogRoutes()
 	published := s.Routes.Value.Plan
-	if s.Routes.Exists() && SamePlan(published, want) {
+	if s.Routes.Exists() && routetable.SamePlan(published, want) {
 		return routesAgree
 	}
 	if len(want.Splits) == 0 && (!s.Routes.Exists() || len(published.Splits) == 0) && !s.brokenRoutes() {
@@ -52,7 +53,7 @@ func (s *Snapshot) compareRoutes(w *World) int {
 	case !answers && (s.answers(published, w) || s.unheard(published, w)):
 		return routesUnknown
 	}
-	if s.Routes.Exists() && SamePlan(published, s.RepairedRoutes(w)) {
+	if s.Routes.Exists() && routetable.SamePlan(published, s.RepairedRoutes(w)) {
 		return routesAgree // held until something polls
 	}
 	return routesDiffer
@@ -80,7 +81,7 @@ func (s *Snapshot) RoutesInDoubt(w *World) bool {
 
 // RepairedRoutes are the catalog's: held where a group of them has no live
 // instance that could answer from it.
-func (s *Snapshot) RepairedRoutes(w *World) view.Route {
+func (s *Snapshot) RepairedRoutes(w *World) routetable.Route {
 	want := s.CatalogRoutes()
 	if s.Unpolled(want, w) != "" {
 		return Held(want)
@@ -91,7 +92,7 @@ func (s *Snapshot) RepairedRoutes(w *World) view.Route {
 // Unpolled names a revision that the route leads to, not held, and of which no
 // instance is live; empty when there is none. Where no instance is wanted,
 // none is missed.
-func (s *Snapshot) Unpolled(r view.Route, w *World) string {
+func (s *Snapshot) Unpolled(r routetable.Route, w *World) string {
 	if r.Deleted || s.Desired.Value.Instances == 0 {
 		return ""
 	}
@@ -106,7 +107,7 @@ func (s *Snapshot) Unpolled(r view.Route, w *World) string {
 }
 
 // apart says that the catalog is not obeyed, and what a person can do.
-func (s *Snapshot) apart(published, want view.Route) string {
+func (s *Snapshot) apart(published, want routetable.Route) string {
 	move := "fairlead traffic " + s.Service
 	for _, split := range published.Splits {
 		if split.Percent > 0 {
@@ -119,8 +120,8 @@ func (s *Snapshot) apart(published, want view.Route) string {
 
 // unheard says that a revision with a share of the route may answer for all
 // that is known: a host of it has not reported, and is not gone.
-func (s *Snapshot) unheard(r view.Route, w *World) bool {
-	return slices.ContainsFunc(r.Splits, func(split view.Split) bool {
+func (s *Snapshot) unheard(r routetable.Route, w *World) bool {
+	return slices.ContainsFunc(r.Splits, func(split routetable.Split) bool {
 		return split.Percent > 0 && s.Revision(split.Revision).Value.unheard(w)
 	})
 }
@@ -146,10 +147,10 @@ func (s *Snapshot) planRefused(w *World) Work {
 // StandInRoutes is what stands in the place of a routes record that cannot be
 // read: what was read of it last, else what the catalog asks for. False: neither
 // is known, or the record can be read.
-func (s *Snapshot) StandInRoutes() (r view.Route, known bool) {
+func (s *Snapshot) StandInRoutes() (r routetable.Route, known bool) {
 	switch {
 	case !s.brokenRoutes():
-		return view.Route{}, false
+		return routetable.Route{}, false
 	case s.LastRoutes != nil:
 		return *s.LastRoutes, true
 	}
@@ -178,7 +179,7 @@ func (s *Snapshot) brokenRoutes() bool {
 }
 
 // answers says that every revision with a share of the route has a live instance.
-func (s *Snapshot) answers(r view.Route, w *World) bool {
+func (s *Snapshot) answers(r routetable.Route, w *World) bool {
 	any := false
 	for _, split := range r.Splits {
 		if split.Percent == 0 {
@@ -194,7 +195,7 @@ func (s *Snapshot) answers(r view.Route, w *World) bool {
 func (s *Snapshot) live(revision string, w *World) bool {
 	r := s.Revision(revision).Value
 	for _, slot := range r.Slots {
-		if slices.ContainsFunc(r.Processes(slot.ID, w), func(i Instance) bool { return i.State == InstanceLive }) {
+		if slices.ContainsFunc(r.Processes(slot.ID, w), func(i workload.Instance) bool { return i.State == workload.InstanceLive }) {
 			return true
 		}
 	}
@@ -356,14 +357,14 @@ func (s *Snapshot) planStrays(w *World) Work {
 
 // Strays are running processes whose slot no revision has, seen for a while,
 // and which no gateway may route to.
-func (s *Snapshot) Strays(w *World) []Instance {
+func (s *Snapshot) Strays(w *World) []workload.Instance {
 	if s.Routes.Value.Withheld {
 		return nil
 	}
-	var out []Instance
+	var out []workload.Instance
 	var reach *Reach
 	for _, i := range w.Of[s.Service] {
-		if i.State == InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < s.strayDelay(i, w) {
+		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < s.strayDelay(i, w) {
 			continue
 		}
 		if reach == nil {
@@ -383,7 +384,7 @@ func (s *Snapshot) Strays(w *World) []Instance {
 // StrayKey tells the lives of a slot's name apart.
 func StrayKey(slot, minted string) string { return slot + " " + minted }
 
-func (s *Snapshot) asksFor(i Instance) bool {
+func (s *Snapshot) asksFor(i workload.Instance) bool {
 	r := s.Revision(i.Revision).Value
 	if !r.Owns(i) {
 		return false

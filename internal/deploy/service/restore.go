@@ -4,22 +4,23 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Unrecorded returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
-func (s *Snapshot) Unrecorded(w *World) []Instance {
-	return slices.DeleteFunc(s.unroutedInstances(w), func(i Instance) bool {
+func (s *Snapshot) Unrecorded(w *World) []workload.Instance {
+	return slices.DeleteFunc(s.unroutedInstances(w), func(i workload.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
 }
 
 // unroutedInstances returns the running instances outside the slots that the stored routes lead to.
-func (s *Snapshot) unroutedInstances(w *World) (out []Instance) {
+func (s *Snapshot) unroutedInstances(w *World) (out []workload.Instance) {
 	for _, i := range w.Of[s.Service] {
 		routed := Names(s.Routes.Value.Plan, i.Revision) && s.asksFor(i)
-		if !routed && i.State != InstanceExited && !w.IsRetired(i.Host) {
+		if !routed && i.State != workload.InstanceExited && !w.IsRetired(i.Host) {
 			out = append(out, i)
 		}
 	}
@@ -35,7 +36,7 @@ type RestoreProgress struct {
 	// Unreported lists the known hosts whose instances are unknown, including lost hosts.
 	Unreported []string
 	// Ready reports whether an instance can take traffic.
-	Ready func(Instance) bool
+	Ready func(workload.Instance) bool
 }
 
 // RestorePending reports whether clients are better served by their cached routes and views than
@@ -65,11 +66,11 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 
 // cachedPlan approximates the lost route that gateways use while the stored one is withheld: it
 // may lead to any running revision. It only delays stops and is never published.
-func (s *Snapshot) cachedPlan(w *World) view.Route {
-	plan := view.Route{Service: s.Service}
+func (s *Snapshot) cachedPlan(w *World) routetable.Route {
+	plan := routetable.Route{Service: s.Service}
 	for _, i := range w.Of[s.Service] {
 		if !Names(plan, i.Revision) {
-			plan.Splits = append(plan.Splits, view.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
+			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}
 	}
 	return plan

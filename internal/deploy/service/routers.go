@@ -3,7 +3,6 @@ package service
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
@@ -13,8 +12,8 @@ const roleGateway = "gateway"
 
 // Routers are all who may route the service's requests: the known gateways by
 // name, then callers as h has them.
-func (s *Snapshot) Routers(w *World, h Holding) []routing.Router {
-	views := map[string]ViewHolder{} // :: gateway → the view that it chooses by
+func (s *Snapshot) Routers(w *World, h routing.Holding) []routing.Router {
+	views := map[string]routing.ViewHolder{} // :: gateway → the view that it chooses by
 	for _, r := range h.Rows {
 		if _, known := views[r.Name]; r.Role == roleGateway && (r.Connected || !known) { // one that went over to a relay left here
 			views[r.Name] = r
@@ -38,7 +37,7 @@ func (s *Snapshot) Routers(w *World, h Holding) []routing.Router {
 }
 
 // Standing is the table's part of the service: Routers, with how many they are.
-func (s *Snapshot) Standing(w *World, h Holding) routing.Standing {
+func (s *Snapshot) Standing(w *World, h routing.Holding) routing.Standing {
 	return routing.Standing{
 		Service: s.Service, Published: h.Published, Routers: s.Routers(w, h), Callers: h.Callers, More: h.More, Unheard: h.Unheard,
 		Ending: s.Desired.Value.Deleted,
@@ -87,48 +86,4 @@ func (g KnownGateway) stands(s *Snapshot) string {
 		return "has not acknowledged the routes yet"
 	}
 	return "current"
-}
-
-// Stands says how a caller stands to the newest view, and until when it counts as
-// one who may pick by an earlier one; empty: it does not, or not any more.
-func (h ViewHolder) Stands() (words, until string) {
-	if h.Refused > 0 {
-		return h.standsRefused(), ""
-	}
-	switch left := h.Awaited.Round(time.Second); {
-	case !h.Connected && left > 0:
-		return "left", fmt.Sprintf("it is back, or %s have passed", left)
-	case !h.Connected:
-		return "left, and nobody waits for it", ""
-	}
-	words = "behind"
-	switch {
-	case h.Objection != "":
-		words = "picks otherwise: " + h.Objection
-	case h.Current:
-		return "current", ""
-	case h.Version.Zero():
-		words = "has acknowledged no view yet"
-	}
-	left := (routing.Grace - h.Behind).Round(time.Second)
-	switch {
-	case h.Current:
-		return words, ""
-	case left <= 0:
-		return words + ", and nobody waits for it any more", ""
-	}
-	return words, fmt.Sprintf("it acknowledges the newest view, or %s have passed", left)
-}
-
-// standsRefused: nobody waits for it, since it will acknowledge nothing more.
-func (h ViewHolder) standsRefused() string {
-	age := ""
-	if h.Behind > 0 {
-		age = fmt.Sprintf(", %s out of date", h.Behind.Round(time.Second))
-	}
-	words := fmt.Sprintf("refused by policy for %s, may still pick by view %s%s", h.Refused.Round(time.Second), h.Version, age)
-	if !h.Connected {
-		words += fmt.Sprintf(" (left %s ago)", h.Silent.Round(time.Second))
-	}
-	return words + "; no stop waits for it"
 }

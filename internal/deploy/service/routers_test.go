@@ -6,28 +6,29 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestTheTableOfWhoMayRouteSaysOfEachByWhatAndUntilWhen(t *testing.T) {
-	plan := func(revision string) view.Route {
-		return view.Route{Service: "s", Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+	plan := func(revision string) routetable.Route {
+		return routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 	}
 	at := func(counter uint64) view.Version { return view.Version{Incarnation: "i", Epoch: 1, Counter: counter} }
 	s := &Snapshot{Service: "s", Routes: Doc[Routes]{Version: 20, Value: Routes{
 		Service: "s", Plan: plan("s-00002"), Earlier: []PublishedPlan{{Sequence: 10, Plan: plan("s-00001")}},
 	}}}
-	serves := func(serves, keeps uint64, silent time.Duration) *GatewayState {
-		return &GatewayState{Connected: silent == 0, Serves: at(serves), Keeps: at(keeps), Silent: silent}
+	serves := func(serves, keeps uint64, silent time.Duration) *routing.GatewayState {
+		return &routing.GatewayState{Connected: silent == 0, Serves: at(serves), Keeps: at(keeps), Silent: silent}
 	}
 	w := &World{Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
 		{Gateway: Gateway{Name: "g1"}, State: serves(20, 20, 0)},
 		{Gateway: Gateway{Name: "g2"}, State: serves(20, 10, 0)},
 		{Gateway: Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), Silent: time.Minute},
-		{Gateway: Gateway{Name: "g4"}, State: &GatewayState{Connected: true, Serves: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Keeps: at(20)}},
+		{Gateway: Gateway{Name: "g4"}, State: &routing.GatewayState{Connected: true, Serves: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Keeps: at(20)}},
 	}}
-	h := Holding{Rows: []ViewHolder{
+	h := routing.Holding{Rows: []routing.ViewHolder{
 		{Role: "gateway", Name: "g1", Connected: true, Version: at(7), Current: true},
 		{Role: "service", Name: "web", Connected: true, Version: at(6), Behind: 5 * time.Second},
 		{Role: "service", Name: "late", Connected: true, Version: at(5), Behind: time.Minute},

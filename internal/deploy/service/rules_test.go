@@ -10,6 +10,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,7 +22,7 @@ func at(epoch, counter uint64) view.Version {
 
 // member is a gateway that serves and keeps tables of these counters.
 func member(name string, serves, keeps uint64) KnownGateway {
-	g := KnownGateway{Gateway: Gateway{Name: name}, State: &GatewayState{Name: name, Connected: true}}
+	g := KnownGateway{Gateway: Gateway{Name: name}, State: &routing.GatewayState{Name: name, Connected: true}}
 	if serves > 0 {
 		g.State.Serves = at(1, serves)
 	}
@@ -29,8 +32,8 @@ func member(name string, serves, keeps uint64) KnownGateway {
 	return g
 }
 
-func to(revision string) view.Route {
-	return view.Route{Service: "s", Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+func to(revision string) routetable.Route {
+	return routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 }
 
 // steady is a service whose first revision serves on host a.
@@ -55,15 +58,15 @@ func steady() *Snapshot {
 
 func calm(s *Snapshot) *World {
 	w := &World{
-		Hosts:     map[string]HostState{"a": {Host: Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
-		Instances: map[string][]Instance{}, Of: map[string][]Instance{}, Gone: map[string]bool{}, Load: map[string]int{},
+		Hosts:     map[string]workload.HostState{"a": {Host: workload.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: workload.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
+		Instances: map[string][]workload.Instance{}, Of: map[string][]workload.Instance{}, Gone: map[string]bool{}, Load: map[string]int{},
 		Gateways: []KnownGateway{member("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
 		Due: func(saga.Record) bool { return false }, Parked: func(saga.Record) string { return "" },
 		Unreferenced: func(string) time.Duration { return time.Hour }, Stray: func(string) time.Duration { return time.Hour }, Ends: func(_ string, all int) int { return all }, Cooled: func(string) bool { return false },
 	}
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
-			i := Instance{ID: "i" + slot.ID, Slot: slot.ID, Service: "s", Revision: r.Value.Name, Host: slot.Host, State: InstanceLive}
+			i := workload.Instance{ID: "i" + slot.ID, Slot: slot.ID, Service: "s", Revision: r.Value.Name, Host: slot.Host, State: workload.InstanceLive}
 			w.Instances[slot.ID] = append(w.Instances[slot.ID], i)
 			w.Of["s"] = append(w.Of["s"], i)
 		}
@@ -119,7 +122,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		}, kind: WorkDeploy, revision: "s-00001"},
 		"a new service, while processes of an earlier life run": {edit: func(s *Snapshot, w *World) {
 			*s = Snapshot{Service: "s", Desired: s.Desired, Intent: s.Intent}
-			w.Of = map[string][]Instance{"s": {{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}}
+			w.Of = map[string][]workload.Instance{"s": {{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}}
 		}, kind: WorkDeploy, revision: "s-00008"},
 		"another template": {edit: func(s *Snapshot, _ *World) { wantTwo(s) }, kind: WorkDeploy, revision: "s-00002"},
 		"the same by force": {edit: func(s *Snapshot, _ *World) {
@@ -191,17 +194,17 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		"what is kept warm is not collected": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-			w.Instances["s-00002.0"] = []Instance{{Slot: "s-00002.0", Host: "b", State: InstanceLive}}
+			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", Host: "b", State: workload.InstanceLive}}
 		}},
 		"a process of what serves that ended by itself": {edit: func(_ *Snapshot, w *World) {
 			w.Of["s"][0].Restarts, w.Instances["s-00001.0"][0].Restarts = 1, 1
 		}, kind: WorkEnds, revision: "s-00001"},
 		"a process that ended under an earlier round, or elsewhere": {edit: func(_ *Snapshot, w *World) {
 			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
-				Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "b", Restarts: 7, State: InstanceLive})
+				workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "b", Restarts: 7, State: workload.InstanceLive})
 			w.Instances["s-00001.0"][0].Round = 1
 			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
-				Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "a", Restarts: 3, State: InstanceExited})
+				workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "a", Restarts: 3, State: workload.InstanceExited})
 			w.Of["s"] = w.Instances["s-00001.0"][:1:1]
 			w.Of["s"] = append(w.Of["s"], w.Instances["s-00001.0"][2])
 		}},
@@ -212,13 +215,13 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		"a host of what is kept warm is gone": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-			w.Gone["b"], w.Hosts["b"] = true, HostState{}
+			w.Gone["b"], w.Hosts["b"] = true, workload.HostState{}
 		}, kind: WorkRewarm, revision: "s-00002"},
 		"what was kept warm for the window is let go": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 			w.Cooled = func(string) bool { return true }
-			w.Instances["s-00002.0"] = []Instance{{Slot: "s-00002.0", Host: "b", State: InstanceLive}}
+			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", Host: "b", State: workload.InstanceLive}}
 		}, kind: WorkCool, revision: "s-00002"},
 		"A, B, A makes a third": {edit: func(s *Snapshot, _ *World) {
 			s.Desired.Value.Generation = 3
@@ -247,13 +250,13 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		"routes that vanished": {edit: func(s *Snapshot, _ *World) { s.Routes = Doc[Routes]{} }, kind: WorkRoutes},
 		"drifted routes that answer where the catalog's do not": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
-			w.Instances["s-00002.0"] = []Instance{{Slot: "s-00002.0", State: InstanceLive}}
-			w.Instances["s-00001.0"] = []Instance{{Slot: "s-00001.0", State: InstanceStarting}}
+			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", State: workload.InstanceLive}}
+			w.Instances["s-00001.0"] = []workload.Instance{{Slot: "s-00001.0", State: workload.InstanceStarting}}
 			s.Routes.Value.Plan = to("s-00002")
 		}, kind: WorkNeeds, needs: "what answers is kept"},
 		"drifted routes that answer where a host of the catalog's is yet to report": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
-			w.Instances["s-00002.0"] = []Instance{{Slot: "s-00002.0", State: InstanceLive}}
+			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", State: workload.InstanceLive}}
 			delete(w.Instances, "s-00001.0")
 			delete(w.Hosts, "a")
 			s.Routes.Value.Plan = to("s-00002")
@@ -280,7 +283,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		"a slot that its host lost": {edit: func(s *Snapshot, w *World) { delete(w.Instances, "s-00001.0") }, kind: WorkSlots, revision: "s-00001"},
 		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *World) {
 			delete(w.Instances, "s-00001.0")
-			w.Hosts["a"] = HostState{Host: Host{Name: "a"}, Connected: true}
+			w.Hosts["a"] = workload.HostState{Host: workload.Host{Name: "a"}, Connected: true}
 		}},
 		"what nothing refers to": {edit: func(s *Snapshot, _ *World) { second(s, RevisionServing, saga.Done) }, kind: WorkCollect, revision: "s-00002"},
 		"what nothing refers to, fallen behind, goes before more is begun": {edit: func(s *Snapshot, _ *World) {
@@ -316,15 +319,15 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			second(s, RevisionFailed, saga.Waiting)
 		}},
 		"a process that nobody asked for": {edit: func(s *Snapshot, w *World) {
-			w.Of["s"] = append(w.Of["s"], Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: InstanceLive})
+			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: workload.InstanceLive})
 		}, kind: WorkStrays},
 		"a process of an earlier life of a slot's name": {edit: func(s *Snapshot, w *World) {
 			alive(s, "new")
-			w.Of["s"] = append(w.Of["s"], Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: InstanceLive})
+			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: workload.InstanceLive})
 		}, kind: WorkStrays},
 		"a process of an earlier life that a gateway may still route to": {edit: func(s *Snapshot, w *World) {
 			alive(s, "new")
-			w.Of["s"] = append(w.Of["s"], Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: InstanceLive})
+			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: workload.InstanceLive})
 			was := to("s-00001")
 			was.Splits[0].Minted = []string{"old"}
 			s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: was}}
@@ -341,7 +344,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			s.Routes.Value.Plan = was
 		}, kind: WorkRoutes},
 		"a process of a revision that only a gateway knows": {edit: func(s *Snapshot, w *World) {
-			w.Of["s"] = append(w.Of["s"], Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: InstanceLive})
+			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: workload.InstanceLive})
 			w.Gateways = []KnownGateway{member("g1", 200, 200)}
 		}},
 		"a free host name": {edit: func(s *Snapshot, _ *World) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkClaims},
@@ -355,10 +358,10 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			w.Parked = func(saga.Record) string { return "version 9" }
 		}, kind: WorkNeeds, needs: "version 9"},
 		"withdrawn routes that all have kept": {edit: func(s *Snapshot, _ *World) {
-			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: view.Route{Service: "s", Deleted: true}}, Version: 8}}
+			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 		}, kind: WorkDropRoutes},
 		"withdrawn routes that one has not kept": {edit: func(s *Snapshot, w *World) {
-			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: view.Route{Service: "s", Deleted: true}}, Version: 8}}
+			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 			w.Gateways = append(w.Gateways, member("g2", 8, 7))
 			w.Of = nil
 		}},
@@ -380,7 +383,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 
 func TestSettledAsksEachKnownGatewayAnew(t *testing.T) {
 	behind := member("b", 3, 3)
-	behind.Silent = BehindAfter
+	behind.Silent = workload.BehindAfter
 	unheard := KnownGateway{Gateway: Gateway{Name: "u", Serves: at(1, 9), Keeps: at(1, 9)}, Silent: time.Second}
 	foreign := member("f", 9, 9)
 	foreign.State.Serves.Incarnation = "another"
@@ -418,7 +421,7 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 		// A history of publications at rising sequences, through Publish, while
 		// gateways acknowledge at random, serve and keep apart.
 		type truth struct{ serves, keeps int } // indices into plans that the gateway really holds
-		var plans []view.Route
+		var plans []routetable.Route
 		var since []uint64
 		gateways := make([]truth, rapid.IntRange(1, 3).Draw(t, "gateways"))
 		s := &Snapshot{Service: "s"}
@@ -452,7 +455,7 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 			}
 		}
 		reach := s.MayRoute(world())
-		must := []view.Route{s.Routes.Value.Plan}
+		must := []routetable.Route{s.Routes.Value.Plan}
 		for _, g := range gateways {
 			for _, i := range []int{g.serves, g.keeps} {
 				if i > 0 {
@@ -490,10 +493,10 @@ func TestATableThatThisStoreNeverPublishedReachesEverything(t *testing.T) {
 
 func TestPlacementSpreadsOverZonesThenHostsAndStays(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &World{Hosts: map[string]HostState{}, Load: map[string]int{}}
+		w := &World{Hosts: map[string]workload.HostState{}, Load: map[string]int{}}
 		for i := range rapid.IntRange(1, 6).Draw(t, "hosts") {
 			name := fmt.Sprintf("h%d", i)
-			w.Hosts[name] = HostState{Host: Host{Name: name, Zone: fmt.Sprintf("z%d", rapid.IntRange(0, 2).Draw(t, "zone"))}, Connected: i == 0 || rapid.Bool().Draw(t, "connected")}
+			w.Hosts[name] = workload.HostState{Host: workload.Host{Name: name, Zone: fmt.Sprintf("z%d", rapid.IntRange(0, 2).Draw(t, "zone"))}, Connected: i == 0 || rapid.Bool().Draw(t, "connected")}
 			w.Load[name] = rapid.IntRange(0, 3).Draw(t, "load")
 		}
 		n := rapid.IntRange(0, 9).Draw(t, "n")

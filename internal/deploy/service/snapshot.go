@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Doc is a record at the version that was read. Version zero: there is none.
@@ -42,7 +43,7 @@ type Snapshot struct {
 	Broken    []Broken
 	// LastRoutes is the plan that was read last of a routes record that cannot be
 	// read any more; nil is none, or that it can.
-	LastRoutes *view.Route
+	LastRoutes *routetable.Route
 	// Intent is the digest of Desired.Template.
 	Intent string
 }
@@ -50,11 +51,11 @@ type Snapshot struct {
 // World is what the leader sees beside the store. It is immutable.
 type World struct {
 	// Hosts :: name → host as seen now
-	Hosts map[string]HostState
+	Hosts map[string]workload.HostState
 	// Instances :: slot → its processes as reported
-	Instances map[string][]Instance
+	Instances map[string][]workload.Instance
 	// Of :: service → its processes as reported
-	Of map[string][]Instance
+	Of map[string][]workload.Instance
 	// Gone :: host name → not heard for as long as its own lease lasts, and no
 	// gateway that is heard says that it polls
 	Gone map[string]bool
@@ -104,15 +105,15 @@ type World struct {
 type KnownGateway struct {
 	Gateway
 	// State as reported since the leader started; nil when nothing was.
-	State *GatewayState
+	State *routing.GatewayState
 	// Silent is how long the leader has heard nothing, by its own clock.
 	Silent time.Duration
 }
 
 // Known joins the membership with what is seen. Leading is for how long the
 // leader has been able to hear. States are those of ports, in any order.
-func Known(members []Gateway, states []GatewayState, leading time.Duration) []KnownGateway {
-	byName := make(map[string]*GatewayState, len(states)) // :: gateway name → state
+func Known(members []Gateway, states []routing.GatewayState, leading time.Duration) []KnownGateway {
+	byName := make(map[string]*routing.GatewayState, len(states)) // :: gateway name → state
 	for i := range states {
 		byName[states[i].Name] = &states[i]
 	}
@@ -211,9 +212,6 @@ func RevisionName(service string, number int32) string {
 	return fmt.Sprintf("%s-%05d", service, number)
 }
 
-// SlotID is REVISION.INDEX.
-func SlotID(revision string, index int) string { return fmt.Sprintf("%s.%d", revision, index) }
-
 // GroupOf is the request group that the revision's instances poll: its own, or
 // one that revisions of its service share. Both are named after their owner, so
 // that no two services ever have one group.
@@ -233,14 +231,14 @@ func (r Revision) Assignment(slot string, dwell time.Duration) Assignment {
 }
 
 // Owns says that a process was started for the revision, in this life of its name.
-func (r Revision) Owns(i Instance) bool {
-	return i.Revision == r.Name && view.SameLife(i.Minted, r.Minted)
+func (r Revision) Owns(i workload.Instance) bool {
+	return i.Revision == r.Name && routetable.SameLife(i.Minted, r.Minted)
 }
 
 // Processes in one of the revision's slots, as reported. Those of another life
 // of its name are none of its own.
-func (r Revision) Processes(slot string, w *World) []Instance {
-	other := func(i Instance) bool { return !view.SameLife(i.Minted, r.Minted) }
+func (r Revision) Processes(slot string, w *World) []workload.Instance {
+	other := func(i workload.Instance) bool { return !routetable.SameLife(i.Minted, r.Minted) }
 	if list := w.Instances[slot]; !slices.ContainsFunc(list, other) {
 		return list // as ever, and cheaply
 	}
@@ -268,5 +266,5 @@ func (t Template) DrainTime() time.Duration {
 	if t.Drain > 0 {
 		return t.Drain
 	}
-	return view.DefaultDrain
+	return routetable.DefaultDrain
 }

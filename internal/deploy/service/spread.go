@@ -1,6 +1,10 @@
 package service
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
 
 // Gathered are slots that the spreading rule would place on other hosts, were
 // they placed anew: what an outage leaves behind. It is nil where some host of
@@ -29,7 +33,7 @@ func (r Revision) Gathered(w *World) []Slot {
 }
 
 // evener says that a slot's move makes zones, or hosts of one zone, more even.
-func (r Revision) evener(from Slot, to Host) bool {
+func (r Revision) evener(from Slot, to workload.Host) bool {
 	zones, hosts := count(r.Slots)
 	if from.Zone != to.Zone {
 		return zones[from.Zone]-zones[to.Zone] >= 2

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 func TestWhatTheSpreadingRuleWouldPlaceElsewhereHasGathered(t *testing.T) {
@@ -23,9 +25,9 @@ func TestWhatTheSpreadingRuleWouldPlaceElsewhereHasGathered(t *testing.T) {
 		"three in the fuller zone":      {"a1 a2 b1", "a1 a1 a2", "a1"},
 		"a third host that has nothing": {"a1 b1 c1", "a1 b1 a1", "a1"},
 	} {
-		w := &World{Hosts: map[string]HostState{}}
+		w := &World{Hosts: map[string]workload.HostState{}}
 		for _, h := range strings.Fields(c.hosts) {
-			w.Hosts[h] = HostState{Host: Host{Name: h, Zone: h[:1]}, Connected: true, Reported: true}
+			w.Hosts[h] = workload.HostState{Host: workload.Host{Name: h, Zone: h[:1]}, Connected: true, Reported: true}
 		}
 		r := Revision{Name: "hello-00001", Service: "hello"}
 		for i, h := range strings.Fields(c.slots) {
@@ -45,7 +47,7 @@ func TestWhatHasGatheredIsSaidWithWhatToDo(t *testing.T) {
 	w := twoHosts()
 	r := Revision{Name: "hello-00001", Service: "hello"}
 	for i := range 3 {
-		r.Slots = append(r.Slots, Slot{ID: SlotID(r.Name, i), Host: "a", Zone: "a"})
+		r.Slots = append(r.Slots, Slot{ID: workload.SlotID(r.Name, i), Host: "a", Zone: "a"})
 	}
 	if got := r.GatheredText(w); got != "hello: 3 of 3 instances on host a; b has room; `fairlead restart hello` spreads them" {
 		t.Errorf("got %q", got)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // Parts resolves what someone wants into what the catalog records, were latest
@@ -132,8 +132,8 @@ func addPart(parts []CatalogPart, p CatalogPart) []CatalogPart {
 
 // PlanRoutes is the route that a catalog's traffic and host names ask for.
 // Revisions are looked up for their limits.
-func (s *Snapshot) PlanRoutes(parts []CatalogPart, hosts []string) view.Route {
-	r := view.Route{Service: s.Service, Hosts: slices.Clone(hosts)}
+func (s *Snapshot) PlanRoutes(parts []CatalogPart, hosts []string) routetable.Route {
+	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hosts)}
 	lead := CatalogPart{Percent: -1}
 	for _, p := range parts {
 		if p.Percent > lead.Percent {
@@ -142,38 +142,27 @@ func (s *Snapshot) PlanRoutes(parts []CatalogPart, hosts []string) view.Route {
 		if p.Percent == 0 && p.Tag == "" {
 			continue // nothing leads there
 		}
-		split := view.Split{Revision: p.Revision, Percent: p.Percent, Group: p.Group, Allowed: []string{p.Revision}, Tag: p.Tag}
+		split := routetable.Split{Revision: p.Revision, Percent: p.Percent, Group: p.Group, Allowed: []string{p.Revision}, Tag: p.Tag}
 		if minted := s.Revision(p.Revision).Value.Minted; minted != "" {
 			split.Minted = []string{minted}
 		}
 		r.Splits = append(r.Splits, split)
 	}
 	if t := s.Revision(lead.Revision).Value.Template; lead.Percent >= 0 {
-		r.Limits = view.Limits{FirstByte: t.RequestTimeout, Drain: t.Drain, Idempotent: t.Idempotent}
+		r.Limits = routetable.Limits{FirstByte: t.RequestTimeout, Drain: t.Drain, Idempotent: t.Idempotent}
 	}
 	return r
 }
 
 // CatalogRoutes is the route that the catalog asks for today.
-func (s *Snapshot) CatalogRoutes() view.Route {
+func (s *Snapshot) CatalogRoutes() routetable.Route {
 	c := s.Catalog.Value
 	return s.PlanRoutes(c.Traffic, c.Hosts)
 }
 
-// SamePlan compares two routes, their sequences aside.
-func SamePlan(a, b view.Route) bool {
-	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
-		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, sameSplit)
-}
-
-func sameSplit(a, b view.Split) bool {
-	return a.Revision == b.Revision && a.Percent == b.Percent && a.Group == b.Group && a.Tag == b.Tag &&
-		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.Minted, b.Minted)
-}
-
 // Held is the route with every group held: what comes waits, and no revision
 // is leased to.
-func Held(r view.Route) view.Route {
+func Held(r routetable.Route) routetable.Route {
 	r.Splits = slices.Clone(r.Splits)
 	for i := range r.Splits {
 		r.Splits[i].Hold = true
@@ -182,17 +171,17 @@ func Held(r view.Route) view.Route {
 }
 
 // Names says that the route leads to the revision, by percent or by tag.
-func Names(r view.Route, revision string) bool {
+func Names(r routetable.Route, revision string) bool {
 	if r.Deleted {
 		return false
 	}
-	return slices.ContainsFunc(r.Splits, func(s view.Split) bool {
+	return slices.ContainsFunc(r.Splits, func(s routetable.Split) bool {
 		return s.Revision == revision || slices.Contains(s.Allowed, revision)
 	})
 }
 
 // PlanText says a route in words.
-func PlanText(r view.Route) string {
+func PlanText(r routetable.Route) string {
 	switch {
 	case r.Deleted:
 		return "withdrawn"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // three are a service's revisions: two that served, a third that serves, one
@@ -31,7 +32,7 @@ func three() (Desired, Catalog, []Revision) {
 }
 
 func refusal(err error) string {
-	var in *InputError
+	var in *naming.InputError
 	if err != nil && !errors.As(err, &in) {
 		return "not an InputError: " + err.Error()
 	}
@@ -207,7 +208,7 @@ func TestAbortOfAScaleAsksForTheNumberThatWasReachedOrSaysWhatToDo(t *testing.T)
 	for _, reached := range []int{0, 5} {
 		c.Instances = reached
 		_, err := Abort(d, c, revs, open)
-		var input *InputError
+		var input *naming.InputError
 		if !errors.As(err, &input) || !strings.Contains(input.Problem, "no other number") || !strings.Contains(input.Hint, "fairlead scale s N") {
 			t.Errorf("with %d reached: %v", reached, err)
 		}

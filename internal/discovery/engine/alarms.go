@@ -10,12 +10,12 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Kinds of a service's alarms; each is a label of the metric.
@@ -44,7 +44,7 @@ func (t *term) watch(name string, p evaluate.Published) {
 	}
 	t.alarm(name, AlarmLast, lost)
 	var tripped []string
-	mode := view.ServeAll
+	mode := assemble.ServeAll
 	for _, s := range t.followTrips(name) {
 		tripped, mode = append(tripped, s.told(name)), s.Mode
 	}
@@ -114,10 +114,10 @@ func (t *term) propagation() {
 }
 
 // guardDoes :: mode → what a guard that has tripped does
-var guardDoes = map[view.GuardMode]string{
-	view.ServeAll:      "the fraction guard disregards health: ",
-	view.HoldForPerson: "the fraction guard holds what was in rotation: ",
-	view.Honour:        "health is followed below the guard's fraction: ",
+var guardDoes = map[assemble.GuardMode]string{
+	assemble.ServeAll:      "the fraction guard disregards health: ",
+	assemble.HoldForPerson: "the fraction guard holds what was in rotation: ",
+	assemble.Honour:        "health is followed below the guard's fraction: ",
 }
 
 // alarm raises one, or changes its text, or clears it where there is none. That
@@ -151,12 +151,12 @@ func (t *term) event(name, text string) {
 	if !t.lead.Lives(name) {
 		return
 	}
-	e := service.Event{Service: name, At: t.p.cfg.Now().UTC(), Kind: "alarm", Text: text}
+	e := event.Event{Service: name, At: t.p.cfg.Now().UTC(), Kind: "alarm", Text: text}
 	b, err := json.Marshal(e)
 	if err != nil { // it holds nothing that JSON cannot say
 		panic("discovery: cannot encode an event: " + err.Error())
 	}
-	t.records.post(store.Write{Key: store.Key{Kind: service.KindEvent, Name: name + "." + ulid.Make().String()}, Any: true, Body: b})
+	t.records.post(store.Write{Key: store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}, Any: true, Body: b})
 }
 
 // ServiceAlarms are those in force for a service, the gravest first.

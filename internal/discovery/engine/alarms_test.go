@@ -12,8 +12,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // alarmed are the kinds of alarms in force, and those that the metric shows.
@@ -48,12 +49,12 @@ func (l *leading) alarmed(t *testing.T) string {
 // events of kind alarm, oldest first.
 func (r *rig) events() (out []string) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), service.KindEvent)
+	docs, _, err := r.store.List(context.Background(), event.KindEvent)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	for _, d := range docs {
-		var e service.Event
+		var e event.Event
 		if err := json.Unmarshal(d.Body, &e); err != nil {
 			r.t.Fatal(err)
 		}
@@ -76,12 +77,12 @@ func TestTheLastEligibleInstanceAndTheGuardAreAlarmsUntilTheyAreOver(t *testing.
 		}
 		expect("")
 		for i, want := range []string{"", "", "guard", "last-eligible guard"} {
-			r.hosts.set(fmt.Sprint("i", i+1), service.InstanceStarting)
+			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
 			time.Sleep(2 * time.Second)
 			expect(want)
 		}
 		for i := range 4 {
-			r.hosts.set(fmt.Sprint("i", i+1), service.InstanceLive)
+			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceLive)
 		}
 		time.Sleep(40 * time.Second)
 		expect("")
@@ -147,8 +148,8 @@ func TestAPlannedStopIsNoAlarm(t *testing.T) {
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i1", service.InstanceDraining)
-		r.hosts.set("i2", service.InstanceDraining)
+		r.hosts.set("i1", workload.InstanceDraining)
+		r.hosts.set("i2", workload.InstanceDraining)
 		time.Sleep(3 * time.Second)
 		if got := l.alarmed(t); got != "" {
 			t.Errorf("alarms are %q", got)

@@ -16,7 +16,6 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
@@ -134,7 +133,7 @@ func (a Archive) Transitions(ctx context.Context, name string, all []Record, mor
 		err = a.Read(ctx, name, func(docs []Sealed) bool {
 			for _, d := range docs {
 				var r Record
-				if d.Kind == service.KindTransition && json.Unmarshal(d.Body, &r) == nil && !seen[d.Name] {
+				if d.Kind == KindTransition && json.Unmarshal(d.Body, &r) == nil && !seen[d.Name] {
 					seen[d.Name], all = true, append(all, r)
 				}
 			}

@@ -9,12 +9,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -46,7 +48,7 @@ type term struct {
 	eval        *evaluate.Evaluator
 	first       int64                           // the term's first tick
 	contracts   map[string]eligibility.Contract // :: service → declared contract
-	governed    map[string]service.Policy       // :: service → declared policy
+	governed    map[string]policy.Policy        // :: service → declared policy
 	trips       map[string][]trip               // :: service → trips of its guard
 	tripDocs    map[string]string               // :: service → its trips as they are, or are to be, on disk
 	reserved    uint32                          // the first handle that the store does not know to be taken
@@ -58,14 +60,14 @@ type term struct {
 	renewed     map[string]int64                // :: leased instance → tick at which it was renewed last
 	unroutedAs  map[string][]string             // :: service without a deployment → revisions in its view
 	externalsAt uint64                          // sequence at which external services were read
-	words       map[string]service.Word         // :: instance → what it says about itself
+	words       map[string]workload.Word        // :: instance → what it says about itself
 	details     map[string]string               // :: instance → why it is not live, as its host sees it
 	hostCache   map[string]*cachedHost          // by host name
 	answers     map[string]answered             // :: host → its last answer that counted as another
 	readAt      uint64                          // sequence at which contracts were read
 	routesAt    uint64                          // sequence at which routes were read
 	followed    uint64                          // routesAt as who waits for it was told
-	routed      map[string]view.Route           // :: service → its route, as the evaluator has it
+	routed      map[string]routetable.Route     // :: service → its route, as the evaluator has it
 	turning     map[string]bool                 // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
 	unconfirmed map[string]bool                 // IDs of stored instances that no host has reported in this term
 	sealed      uint64
@@ -93,9 +95,9 @@ type term struct {
 // ended before the store answered.
 func (p *Plane) begin(ctx context.Context, l Lead) *term {
 	t := &term{
-		held: map[string]bool{}, leaving: map[string]int64{}, routed: map[string]view.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), keeper: evidence.NewKeeper(p.cfg.Bucket, l.Epoch().Incarnation), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1), archive: NewArchive(p.cfg.Bucket),
-		contracts: map[string]eligibility.Contract{}, governed: map[string]service.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{}, handles: map[string]uint32{},
-		known: map[string]bool{}, ended: map[string]int64{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, words: map[string]service.Word{}, answers: map[string]answered{}, details: map[string]string{}, renewed: map[string]int64{}, unroutedAs: map[string][]string{},
+		held: map[string]bool{}, leaving: map[string]int64{}, routed: map[string]routetable.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), keeper: evidence.NewKeeper(p.cfg.Bucket, l.Epoch().Incarnation), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1), archive: NewArchive(p.cfg.Bucket),
+		contracts: map[string]eligibility.Contract{}, governed: map[string]policy.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{}, handles: map[string]uint32{},
+		known: map[string]bool{}, ended: map[string]int64{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, words: map[string]workload.Word{}, answers: map[string]answered{}, details: map[string]string{}, renewed: map[string]int64{}, unroutedAs: map[string][]string{},
 	}
 	t.hostCache = map[string]*cachedHost{}
 	t.leaseRefusals = map[string]int{}
@@ -125,7 +127,7 @@ type had struct {
 
 // load reads the contracts, the recorded transitions and the rows.
 func (t *term) load(ctx context.Context) (h had, ok bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindTransition)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindTransition)
 	if err != nil {
 		t.log.Warn("cannot read the recorded transitions", "error", err)
 		return h, false
@@ -142,7 +144,7 @@ func (t *term) load(ctx context.Context) (h had, ok bool) {
 			h.recorded[x.Instance] = x
 		}
 	}
-	if h.trips, _, err = t.p.cfg.Store.List(ctx, service.KindGuard); err != nil {
+	if h.trips, _, err = t.p.cfg.Store.List(ctx, KindGuard); err != nil {
 		t.log.Warn("cannot read the trips of guards", "error", err)
 		return h, false
 	}

@@ -6,8 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,7 +22,7 @@ func TestTheCallersThatAPolicyAllowsAreInTheViewAndReportsOfOthersAreDiscardedAn
 			t.Fatalf("by the default everyone is allowed: %+v", v)
 		}
 		before := l.View("s").Version
-		p := service.DefaultPolicy()
+		p := policy.DefaultPolicy()
 		p.AllowedCallers = []string{"service/web", "agent/m1/job"}
 		r.decide(p)
 		time.Sleep(3 * time.Second)
@@ -41,7 +41,7 @@ func TestTheCallersThatAPolicyAllowsAreInTheViewAndReportsOfOthersAreDiscardedAn
 				t.Errorf("of %s %d rows were discarded", identity, got)
 			}
 		}
-		r.decide(service.DefaultPolicy())
+		r.decide(policy.DefaultPolicy())
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if v := l.View("s"); v.Callers != nil {
@@ -66,13 +66,13 @@ func TestAZonePolicyThatChangesReachesTheView(t *testing.T) {
 			return v.Version
 		}
 		first := expect(false)
-		p := service.DefaultPolicy()
-		p.Zones = service.AnyZone
+		p := policy.DefaultPolicy()
+		p.Zones = policy.AnyZone
 		r.decide(p)
 		if second := expect(true); second == first {
 			t.Error("it is told under the version that was told before")
 		}
-		r.decide(service.DefaultPolicy())
+		r.decide(policy.DefaultPolicy())
 		expect(false)
 	})
 }

@@ -4,21 +4,21 @@ import (
 	"context"
 	"encoding/json"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 )
 
 // readContracts reads what services declare, where the store changed since. A
 // contract that cannot be read, or is dangerous, is as none.
 func (t *term) readContracts(ctx context.Context) bool {
-	at := t.lead.Sequence(service.KindContract, service.KindGovernance)
+	at := t.lead.Sequence(KindContract, KindGovernance)
 	t.mu.Lock()
 	same := at == t.readAt && at != 0
 	t.mu.Unlock()
 	if same {
 		return true
 	}
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindContract)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindContract)
 	if err != nil {
 		t.log.Warn("cannot read the contracts: those in force stay", "error", err)
 		return false
@@ -87,5 +87,5 @@ func (t *term) contract(name string) {
 	t.known[name] = true
 	t.eval.SetService(name, t.inForce(name), t.policy(name).Guard.Policy())
 	t.eval.SetCallers(name, t.policy(name).AllowedCallers)
-	t.eval.SetZones(name, t.policy(name).Zones == service.AnyZone)
+	t.eval.SetZones(name, t.policy(name).Zones == policy.AnyZone)
 }

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // lagging is how old an authority's last word may be before it counts as one
@@ -104,13 +104,13 @@ func (t *term) compareHosts(useCache bool) (sources []SourceState, out []Differe
 	return sources, out
 }
 
-func (t *term) compareHost(h service.HostState, rows []registry.Instance) (out []Difference) {
+func (t *term) compareHost(h workload.HostState, rows []registry.Instance) (out []Difference) {
 	listed := map[string]bool{} // :: instance → the host names it
 	for _, i := range h.Instances {
 		listed[i.ID] = true
 		x, known := t.reg.Get(i.ID)
 		switch said := t.row(h, i); {
-		case !known && i.State == service.InstanceExited: // it ended before it was ever seen
+		case !known && i.State == workload.InstanceExited: // it ended before it was ever seen
 		case !known:
 			out = append(out, differ(said, Unregistered, string(i.State), "-"))
 		default:
@@ -153,9 +153,9 @@ func fieldsDiffer(said, row registry.Instance) (out []Difference) {
 	return out
 }
 
-func running(h service.HostState) (n int) {
+func running(h workload.HostState) (n int) {
 	for _, i := range h.Instances {
-		if i.State != service.InstanceExited {
+		if i.State != workload.InstanceExited {
 			n++
 		}
 	}

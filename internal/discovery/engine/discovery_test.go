@@ -9,9 +9,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -19,17 +19,17 @@ import (
 func TestAVerdictFollowsWhatTheHostSays(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.hosts.run(3)
-		r.hosts.set("i3", service.InstanceStarting)
+		r.hosts.set("i3", workload.InstanceStarting)
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.expect(l, "i1 eligible serving, i2 eligible serving, i3 unknown starting")
-		r.hosts.set("i1", service.InstanceStarting) // its ready path fails
-		r.hosts.set("i2", service.InstanceDraining)
-		r.hosts.set("i3", service.InstanceLive)
+		r.hosts.set("i1", workload.InstanceStarting) // its ready path fails
+		r.hosts.set("i2", workload.InstanceDraining)
+		r.hosts.set("i3", workload.InstanceLive)
 		time.Sleep(2 * time.Second)
 		r.expect(l, "i1 ineligible says-unready, i2 ineligible says-draining, i3 eligible serving")
-		r.hosts.set("i2", service.InstanceExited)
+		r.hosts.set("i2", workload.InstanceExited)
 		time.Sleep(2 * time.Second)
 		r.expect(l, "i1 ineligible says-unready, i2 ineligible gone, i3 eligible serving")
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[2:] }) // i1 and i2 are no longer listed
@@ -47,7 +47,7 @@ func TestEveryTransitionIsRecordedWithItsEvidenceBeforeItIsPublished(t *testing.
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i1", service.InstanceStarting)
+		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		var got []string
@@ -80,9 +80,9 @@ func TestARebuiltPlaneEqualsTheOneBefore(t *testing.T) {
 		r.hosts.run(4)
 		first := r.begin()
 		time.Sleep(40 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(20 * time.Second)
-		r.hosts.set("i3", service.InstanceStarting)
+		r.hosts.set("i3", workload.InstanceStarting)
 		r.hosts.edit(func() { r.hosts.silent = time.Minute }) // nothing new is said from here on
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
@@ -110,7 +110,7 @@ func TestWithItsEvidenceLostTheRecordedVerdictsStand(t *testing.T) {
 		r.hosts.run(2)
 		first := r.begin()
 		time.Sleep(10 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		r.bucket.breaks(true)
 		first.stop()
@@ -137,7 +137,7 @@ func TestADeposedPlaneWritesNothing(t *testing.T) {
 		second := r.begin() // the first does not know
 		before, segments := len(r.history()), len(r.bucket.names())
 		second.stop()
-		r.hosts.set("i1", service.InstanceStarting)
+		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		r.expect(first, "i1 ineligible says-unready")
@@ -183,7 +183,7 @@ func (r *rig) declare(c eligibility.Contract) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: service.KindContract, Name: "s"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindContract, Name: "s"}, Any: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "contract", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -235,7 +235,7 @@ func TestASlowStoreDelaysNoViewAndTheRecordSaysSo(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		letGo := l.lead.hold()
-		r.hosts.set("i1", service.InstanceStarting)
+		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i1"); e.Verdict != view.Ineligible && len(l.View("s").Marks) == 0 {

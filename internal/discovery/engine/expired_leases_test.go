@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 )
 
 func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
@@ -48,7 +48,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 					successes = append(successes, Outcome{Instance: id, OK: 5})
 				}
 				reporter := l.Reporter("gateway/1")
-				var client *view.HeldService
+				var client *viewcache.HeldService
 				for round := range uint64(15) {
 					if l.View("m") != nil { // a service without instances is eventually forgotten
 						client = syncClient(t, l, "m", client)

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 )
 
@@ -27,14 +26,14 @@ type ExternalEndpoint struct {
 // readExternals takes in what people declared, where the store changed since. What
 // is taken back is gone: the document explains it.
 func (t *term) readExternals(ctx context.Context) bool {
-	at := t.lead.Sequence(service.KindExternal)
+	at := t.lead.Sequence(KindExternal)
 	t.mu.Lock()
 	same := at == t.externalsAt && at != 0
 	t.mu.Unlock()
 	if same {
 		return true
 	}
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindExternal)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindExternal)
 	if err != nil {
 		t.log.Warn("cannot read the external services: those that are known stay", "error", err)
 		return false

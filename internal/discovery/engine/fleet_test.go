@@ -21,10 +21,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -268,11 +268,11 @@ func answer(c net.Conn, port string) {
 // zones are a host in each zone.
 type zones struct {
 	mu      sync.Mutex
-	hosts   []service.HostState
+	hosts   []workload.HostState
 	changed chan struct{}
 }
 
-func (z *zones) States() []service.HostState {
+func (z *zones) States() []workload.HostState {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	out := slices.Clone(z.hosts)
@@ -288,7 +288,7 @@ func (z *zones) Changed() <-chan struct{} {
 	return z.changed
 }
 
-func (z *zones) edit(f func(hosts []service.HostState)) {
+func (z *zones) edit(f func(hosts []workload.HostState)) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	f(z.hosts)
@@ -298,7 +298,7 @@ func (z *zones) edit(f func(hosts []service.HostState)) {
 
 // run adds a host to a zone, with so many instances, all of which listen.
 func (z *zones) run(n *network, zone string, instances int) {
-	h := service.HostState{Host: service.Host{Name: "h-" + zone, Zone: zone}, Connected: true, Reported: true}
+	h := workload.HostState{Host: workload.Host{Name: "h-" + zone, Zone: zone}, Connected: true, Reported: true}
 	for i := range instances {
 		h.Instances = append(h.Instances, instanceOf(zone, i))
 		n.set(h.Instances[i].Address, "open")
@@ -308,10 +308,10 @@ func (z *zones) run(n *network, zone string, instances int) {
 	z.hosts = append(z.hosts, h)
 }
 
-func instanceOf(zone string, i int) service.Instance {
-	return service.Instance{
+func instanceOf(zone string, i int) workload.Instance {
+	return workload.Instance{
 		ID: fmt.Sprintf("%s%d", zone, i+1), Service: "s", Revision: "s-00001", Slot: fmt.Sprintf("s-00001.%s%d", zone, i), Host: "h-" + zone, Zone: zone,
-		Address: fmt.Sprintf("%s%d:80", zone, i+1), State: service.InstanceLive,
+		Address: fmt.Sprintf("%s%d:80", zone, i+1), State: workload.InstanceLive,
 	}
 }
 

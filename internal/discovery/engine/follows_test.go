@@ -8,20 +8,20 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // router is a lead whose routes a test sets.
 type router struct {
 	*lead
 	mu      sync.Mutex
-	routes  []view.Route
+	routes  []routetable.Route
 	at      uint64
 	changed chan struct{}
 }
 
-func (l *router) Routes() ([]view.Route, uint64) {
+func (l *router) Routes() ([]routetable.Route, uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.routes, l.at
@@ -33,7 +33,7 @@ func (l *router) RoutesChanged() <-chan struct{} {
 	return l.changed
 }
 
-func (l *router) turn(routes ...view.Route) {
+func (l *router) turn(routes ...routetable.Route) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.routes, l.at = routes, l.at+1
@@ -42,8 +42,8 @@ func (l *router) turn(routes ...view.Route) {
 }
 
 // to is the route of the service s that leads to one revision.
-func to(revision string) view.Route {
-	return view.Route{Service: "s", Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+func to(revision string) routetable.Route {
+	return routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 }
 
 // routed is a plane under a lead whose routes the test sets, with nothing routed.
@@ -70,9 +70,9 @@ func TestWhoSubscribesAtAnyMomentOfAFirstDeployIsNeverToldThatTheServiceIsEmpty(
 		c := newCaller(t)
 		p, l, end := r.routed(c)
 		defer end()
-		r.hosts.start(process("i1", "s-00001", service.InstanceStarting))
+		r.hosts.start(process("i1", "s-00001", workload.InstanceStarting))
 		time.Sleep(2 * time.Second)
-		r.hosts.set("i1", service.InstanceLive)
+		r.hosts.set("i1", workload.InstanceLive)
 		time.Sleep(4*time.Second + 300*time.Millisecond)
 		synctest.Wait()
 		if c.versions != 0 {
@@ -96,7 +96,7 @@ func TestWhoSubscribesAtAnyMomentOfAFirstDeployIsNeverToldThatTheServiceIsEmpty(
 func TestANewLeaderInMidDeployPublishesNoEmptyView(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		_, l, end := r.routed(nil)
-		r.hosts.start(process("i1", "s-00001", service.InstanceLive))
+		r.hosts.start(process("i1", "s-00001", workload.InstanceLive))
 		time.Sleep(3 * time.Second)
 		end()
 		c := newCaller(t)
@@ -115,7 +115,7 @@ func TestRoutesThatTurnAreInTheViewAtOnceUnlessThereIsMoreToSendThanCanBeSent(t 
 		c := newCaller(t)
 		p, l, end := r.routed(c)
 		defer end()
-		r.hosts.start(process("i1", "s-00001", service.InstanceLive), process("j1", "s-00002", service.InstanceLive))
+		r.hosts.start(process("i1", "s-00001", workload.InstanceLive), process("j1", "s-00002", workload.InstanceLive))
 		l.turn(to("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		l.turn(to("s-00002"))
@@ -144,7 +144,7 @@ func TestAViewFollowsARouteAtOnceAndOneMoreWithinTheWindowIsGathered(t *testing.
 	inRegion(t, func(r *rig) {
 		p, l, end := r.routed(newCaller(t))
 		defer end()
-		r.hosts.start(process("i1", "s-00001", service.InstanceLive), process("j1", "s-00002", service.InstanceLive))
+		r.hosts.start(process("i1", "s-00001", workload.InstanceLive), process("j1", "s-00002", workload.InstanceLive))
 		l.turn(to("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		follows := func(commit uint64) bool {

@@ -4,21 +4,21 @@ import (
 	"context"
 	"encoding/json"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 )
 
 // readPolicies reads what owners decided. Of one that cannot be read, that
 // which was in force stays: a service that was closed to some is not opened.
-func (t *term) readPolicies(ctx context.Context) (map[string]service.Policy, bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindGovernance)
+func (t *term) readPolicies(ctx context.Context) (map[string]policy.Policy, bool) {
+	docs, _, err := t.p.cfg.Store.List(ctx, KindGovernance)
 	if err != nil {
 		t.log.Warn("cannot read the policies: those in force stay", "error", err)
 		return nil, false
 	}
-	read := map[string]service.Policy{} // :: service → policy
+	read := map[string]policy.Policy{} // :: service → policy
 	for _, d := range docs {
-		p := service.DefaultPolicy()
+		p := policy.DefaultPolicy()
 		err := json.Unmarshal(d.Body, &p)
 		if err == nil {
 			err = p.Check()
@@ -38,11 +38,11 @@ func (t *term) readPolicies(ctx context.Context) (map[string]service.Policy, boo
 }
 
 // policy is what governs a service now.
-func (t *term) policy(name string) service.Policy {
+func (t *term) policy(name string) policy.Policy {
 	if p, declared := t.governed[name]; declared {
 		return p
 	}
-	return service.DefaultPolicy()
+	return policy.DefaultPolicy()
 }
 
 // governing is a contract with the ramp that the service's policy has.
@@ -60,10 +60,10 @@ func (t *term) governing(name string, c eligibility.Contract) eligibility.Contra
 
 // Policy is what governs a service now. False says that nothing is known: this
 // control does not lead, or has only just begun to.
-func (p *Plane) Policy(name string) (service.Policy, bool) {
+func (p *Plane) Policy(name string) (policy.Policy, bool) {
 	t := p.current()
 	if t == nil {
-		return service.Policy{}, false
+		return policy.Policy{}, false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -8,20 +8,21 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // decide writes the service's policy.
-func (r *rig) decide(p service.Policy) {
+func (r *rig) decide(p policy.Policy) {
 	r.t.Helper()
 	body, err := json.Marshal(p)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: service.KindGovernance, Name: "s"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindGovernance, Name: "s"}, Any: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -34,14 +35,14 @@ func TestAPolicyIsInForceASecondAfterItWasDeclared(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for _, id := range []string{"i2", "i3", "i4"} {
-			r.hosts.set(id, service.InstanceStarting)
+			r.hosts.set(id, workload.InstanceStarting)
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if v := l.View("s"); v.InRotation() != 4 || !v.Disregarded("s-00001", "z") {
 			t.Fatalf("by the default the guard returns all: %+v", v)
 		}
-		p := service.DefaultPolicy()
+		p := policy.DefaultPolicy()
 		p.Guard.Fraction = 0.1
 		r.decide(p)
 		time.Sleep(2 * time.Second)
@@ -49,7 +50,7 @@ func TestAPolicyIsInForceASecondAfterItWasDeclared(t *testing.T) {
 		if v := l.View("s"); v.InRotation() != 1 || v.Disregarded("s-00001", "z") {
 			t.Errorf("a quarter is more than the fraction that is declared now: %+v", v)
 		}
-		p.Guard = service.Guard{Fraction: 0.5, Mode: view.Honour}
+		p.Guard = policy.Guard{Fraction: 0.5, Mode: assemble.Honour}
 		r.decide(p)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
@@ -64,15 +65,15 @@ func TestAPolicyIsInForceASecondAfterItWasDeclared(t *testing.T) {
 
 func TestTheRampIsThePolicysWhereItHasOne(t *testing.T) {
 	inRegion(t, func(r *rig) {
-		p := service.DefaultPolicy()
-		p.Ramp = &service.Ramp{Seconds: 100, Steps: []float64{0.2, 1}}
+		p := policy.DefaultPolicy()
+		p.Ramp = &policy.Ramp{Seconds: 100, Steps: []float64{0.2, 1}}
 		r.decide(p)
 		r.hosts.run(2)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(110 * time.Second) // i1 is past its ramp
-		r.hosts.set("i2", service.InstanceLive)
+		r.hosts.set("i2", workload.InstanceLive)
 		time.Sleep(60 * time.Second) // by the contract it would have had three steps
 		synctest.Wait()
 		weight := func(id string) int {
@@ -102,12 +103,12 @@ func TestAPolicyThatCannotBeReadLeavesTheOneInForce(t *testing.T) {
 		r.hosts.run(1)
 		l := r.begin()
 		defer l.stop()
-		p := service.DefaultPolicy()
+		p := policy.DefaultPolicy()
 		p.AllowedCallers = []string{"service/web"}
 		r.decide(p)
 		time.Sleep(3 * time.Second)
 		r.applied++
-		w := store.Write{Key: store.Key{Kind: service.KindGovernance, Name: "s"}, Any: true, Body: []byte(`{"zonePolicy": "near"}`)}
+		w := store.Write{Key: store.Key{Kind: KindGovernance, Name: "s"}, Any: true, Body: []byte(`{"zonePolicy": "near"}`)}
 		if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 			t.Fatal(err)
 		}
@@ -130,18 +131,18 @@ func TestAnInstanceOfASetThatIsAllNewIsToldToHaveItsWholeWeightAndWhy(t *testing
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRegion(t, func(r *rig) {
-				p := service.DefaultPolicy()
-				p.Ramp = &service.Ramp{Seconds: 100, Steps: []float64{0.4, 1}}
+				p := policy.DefaultPolicy()
+				p.Ramp = &policy.Ramp{Seconds: 100, Steps: []float64{0.4, 1}}
 				r.decide(p)
 				r.hosts.run(2)
 				if c.later {
-					r.hosts.set("i2", service.InstanceStarting)
+					r.hosts.set("i2", workload.InstanceStarting)
 				}
 				l := r.begin()
 				defer l.stop()
 				if c.later {
 					time.Sleep(110 * time.Second)
-					r.hosts.set("i2", service.InstanceLive)
+					r.hosts.set("i2", workload.InstanceLive)
 				}
 				time.Sleep(20 * time.Second)
 				synctest.Wait()

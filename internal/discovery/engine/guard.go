@@ -10,7 +10,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -19,8 +19,8 @@ import (
 // GuardState is one request group in one zone, or in several small ones, whose
 // fraction guard has tripped.
 type GuardState struct {
-	view.Guarded
-	Mode  view.GuardMode
+	assemble.Guarded
+	Mode  assemble.GuardMode
 	Since time.Time // shown, never decided by
 	By    string    // who decided
 }
@@ -29,21 +29,21 @@ type GuardState struct {
 // zone, or of all where they are empty.
 type GuardDecision struct {
 	Group, Zone string
-	Decision    view.Decision
+	Decision    assemble.Decision
 	By          string
 }
 
 // trip is one that lasts, as the store keeps it where a person decides: so that
 // who was in rotation before it, and what was decided, outlive a leader.
 type trip struct {
-	Group    string        `json:"group"`
-	Zone     string        `json:"zone,omitempty"`
-	Since    time.Time     `json:"since"`
-	Kept     []string      `json:"kept"`
-	Decision view.Decision `json:"decision,omitempty"`
-	By       string        `json:"by,omitempty"`
-	Covers   []string      `json:"covers,omitempty"`
-	pending  bool          // the decision is recorded, and not in force yet
+	Group    string            `json:"group"`
+	Zone     string            `json:"zone,omitempty"`
+	Since    time.Time         `json:"since"`
+	Kept     []string          `json:"kept"`
+	Decision assemble.Decision `json:"decision,omitempty"`
+	By       string            `json:"by,omitempty"`
+	Covers   []string          `json:"covers,omitempty"`
+	pending  bool              // the decision is recorded, and not in force yet
 }
 
 type tripDoc struct {
@@ -52,7 +52,7 @@ type tripDoc struct {
 
 // guardStates are a service's tripped guards.
 func (t *term) guardStates(name string) (out []GuardState) {
-	mode := cmp.Or(t.policy(name).Guard.Mode, view.ServeAll)
+	mode := cmp.Or(t.policy(name).Guard.Mode, assemble.ServeAll)
 	for _, g := range t.eval.Guarded(name) {
 		s := GuardState{Guarded: g, Mode: mode}
 		for _, x := range t.trips[name] {
@@ -63,7 +63,7 @@ func (t *term) guardStates(name string) (out []GuardState) {
 			if here {
 				s.Since = x.Since
 			}
-			if x.Group == g.Group && (here || s.By == "") && s.Decision != view.Undecided && x.Decision == s.Decision {
+			if x.Group == g.Group && (here || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
 				s.By = x.By // of a decision that came along with a zone, who took it there
 			}
 		}
@@ -99,8 +99,8 @@ func (t *term) followTrips(name string) []GuardState {
 
 // recordTrips has them written, if they are not on disk as they are.
 func (t *term) recordTrips(name string, trips []trip) {
-	key := store.Key{Kind: service.KindGuard, Name: name}
-	if len(trips) == 0 || t.policy(name).Guard.Mode != view.HoldForPerson {
+	key := store.Key{Kind: KindGuard, Name: name}
+	if len(trips) == 0 || t.policy(name).Guard.Mode != assemble.HoldForPerson {
 		if t.tripDocs[name] != "" {
 			delete(t.tripDocs, name)
 			t.records.post(erase(key))
@@ -124,7 +124,7 @@ func (t *term) restoreTrips(docs []store.Document) {
 		}
 		t.trips[d.Name], t.tripDocs[d.Name] = x.Trips, string(d.Body)
 		for _, p := range x.Trips {
-			t.eval.Restore(d.Name, view.Guarded{ZoneMark: view.ZoneMark{Group: p.Group, Zone: p.Zone}, Kept: p.Kept, Decision: p.Decision, Covers: p.Covers})
+			t.eval.Restore(d.Name, assemble.Guarded{ZoneMark: view.ZoneMark{Group: p.Group, Zone: p.Zone}, Kept: p.Kept, Decision: p.Decision, Covers: p.Covers})
 		}
 	}
 }
@@ -133,9 +133,9 @@ func (t *term) restoreTrips(docs []store.Document) {
 func (s GuardState) told(name string) string {
 	text := fmt.Sprintf("of %s in %s only %d of %d are in rotation by their verdicts", s.Group, cmp.Or(s.Zone, "its small zones"), s.In, s.Counted)
 	switch {
-	case s.Mode == view.HoldForPerson && s.Decision == view.Undecided:
+	case s.Mode == assemble.HoldForPerson && s.Decision == assemble.Undecided:
 		return text + fmt.Sprintf(", and %d stay until a person decides: `fairlead guard accept %s` withdraws what health keeps out, `fairlead guard decline %s` keeps it", s.Served, name, name)
-	case s.Decision != view.Undecided:
+	case s.Decision != assemble.Undecided:
 		return text + fmt.Sprintf(", and %d stay: %s by %s", s.Served, s.Decision, cmp.Or(s.By, "somebody"))
 	}
 	return text
@@ -202,13 +202,13 @@ func (d GuardDecision) about(s GuardState) bool {
 func (t *term) recordDecision(name string, d GuardDecision) (decided []GuardState, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if mode := t.policy(name).Guard.Mode; mode != view.HoldForPerson {
-		return nil, errcode.New(errcode.Invalid, "a policy with guard.mode hold has a person decide: fairlead policy set "+name+" -f FILE", "nothing waits for a person: the guard of service %s is in mode %s", name, cmp.Or(mode, view.ServeAll))
+	if mode := t.policy(name).Guard.Mode; mode != assemble.HoldForPerson {
+		return nil, errcode.New(errcode.Invalid, "a policy with guard.mode hold has a person decide: fairlead policy set "+name+" -f FILE", "nothing waits for a person: the guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
 	}
 	var trips []trip
 	var changes []string
 	for _, x := range t.trips[name] {
-		s := GuardState{Guarded: view.Guarded{ZoneMark: view.ZoneMark{Group: x.Group, Zone: x.Zone}}}
+		s := GuardState{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: x.Group, Zone: x.Zone}}}
 		if d.about(s) {
 			changes = append(changes, fmt.Sprintf("%s in %s %s → %s", x.Group, cmp.Or(x.Zone, "its small zones"), cmp.Or(x.Decision, "undecided"), d.Decision))
 			x.Decision, x.By, x.Covers, x.pending = d.Decision, d.By, nil, true
@@ -222,6 +222,6 @@ func (t *term) recordDecision(name string, d GuardDecision) (decided []GuardStat
 	t.trips[name] = trips
 	t.recordTrips(name, trips)
 	change := Policy{Service: name, At: t.p.cfg.Now().UTC(), By: d.By, What: "guard", Changes: changes}
-	t.records.post(store.Write{Key: store.Key{Kind: service.KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
+	t.records.post(store.Write{Key: store.Key{Kind: KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
 	return decided, nil
 }

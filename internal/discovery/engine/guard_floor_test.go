@@ -6,13 +6,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // syncClient sends the service's published view to a client in its wire format.
-func syncClient(t *testing.T, l *leading, name string, client *view.HeldService) *view.HeldService {
+func syncClient(t *testing.T, l *leading, name string, client *viewcache.HeldService) *viewcache.HeldService {
 	t.Helper()
 	synctest.Wait()
 	v := l.View(name)
@@ -28,32 +30,32 @@ func syncClient(t *testing.T, l *leading, name string, client *view.HeldService)
 
 func TestGuard_ClientsFollowPolicy(t *testing.T) {
 	for name, tc := range map[string]struct {
-		mode         view.GuardMode
+		mode         assemble.GuardMode
 		fraction     float64
-		decision     view.Decision
+		decision     assemble.Decision
 		failed, want int
 	}{
-		"honour":        {view.Honour, 0.5, view.Undecided, 6, 0},
-		"serve all":     {view.ServeAll, 0.5, view.Undecided, 6, 6},
-		"low fraction":  {view.ServeAll, 0.2, view.Undecided, 4, 2},
-		"hold declined": {view.HoldForPerson, 0.5, view.Declined, 5, 6},
-		"hold accepted": {view.HoldForPerson, 0.5, view.Accepted, 5, 1},
+		"honour":        {assemble.Honour, 0.5, assemble.Undecided, 6, 0},
+		"serve all":     {assemble.ServeAll, 0.5, assemble.Undecided, 6, 6},
+		"low fraction":  {assemble.ServeAll, 0.2, assemble.Undecided, 4, 2},
+		"hold declined": {assemble.HoldForPerson, 0.5, assemble.Declined, 5, 6},
+		"hold accepted": {assemble.HoldForPerson, 0.5, assemble.Accepted, 5, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRegion(t, func(r *rig) {
 				r.hosts.run(6)
 				l := r.begin()
 				defer l.stop()
-				policy := service.DefaultPolicy()
-				policy.Guard = service.Guard{Mode: tc.mode, Fraction: tc.fraction}
-				r.decide(policy)
+				declared := policy.DefaultPolicy()
+				declared.Guard = policy.Guard{Mode: tc.mode, Fraction: tc.fraction}
+				r.decide(declared)
 				time.Sleep(3 * time.Second)
 				client := syncClient(r.t, l, "s", nil)
 				for i := range tc.failed {
-					r.hosts.set(fmt.Sprint("i", i+1), service.InstanceStarting)
+					r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
 				}
 				time.Sleep(3 * time.Second)
-				if tc.decision != view.Undecided {
+				if tc.decision != assemble.Undecided {
 					if _, err := l.Decide(r.t.Context(), "s", GuardDecision{Decision: tc.decision}); err != nil {
 						r.t.Fatal(err)
 					}

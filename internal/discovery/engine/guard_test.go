@@ -8,26 +8,27 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing.T) {
 	inRegion(t, func(r *rig) {
-		p := service.DefaultPolicy()
-		p.Guard.Mode = view.HoldForPerson
+		p := policy.DefaultPolicy()
+		p.Guard.Mode = assemble.HoldForPerson
 		r.decide(p)
 		r.hosts.run(4)
 		first := r.begin()
 		time.Sleep(3 * time.Second)
-		if _, err := first.Decide(context.Background(), "s", GuardDecision{Decision: view.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
+		if _, err := first.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("a decision where nothing waits: %v", err)
 		}
-		r.hosts.set("i1", service.InstanceStarting)
+		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting)
-		r.hosts.set("i3", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i3", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		in := func(l *leading) int { return l.View("s").InRotation() }
@@ -45,8 +46,8 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		if in(second) != 3 {
 			t.Errorf("%d are served by another leader", in(second))
 		}
-		got, err := second.Decide(context.Background(), "s", GuardDecision{Decision: view.Accepted, By: "ann"})
-		if err != nil || len(got) != 1 || got[0].Decision != view.Accepted || got[0].By != "ann" {
+		got, err := second.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Accepted, By: "ann"})
+		if err != nil || len(got) != 1 || got[0].Decision != assemble.Accepted || got[0].By != "ann" {
 			t.Fatalf("decided %+v, %v", got, err)
 		}
 		time.Sleep(window)
@@ -63,11 +64,11 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 			t.Errorf("%d are served by a third leader, guards %+v", in(third), third.Guards("s"))
 		}
 		for _, id := range []string{"i1", "i2", "i3"} {
-			r.hosts.set(id, service.InstanceLive)
+			r.hosts.set(id, workload.InstanceLive)
 		}
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		docs, _, err := r.store.List(context.Background(), service.KindGuard)
+		docs, _, err := r.store.List(context.Background(), KindGuard)
 		if err != nil || len(docs) != 0 || len(third.ServiceAlarms("s")) != 0 || in(third) != 4 {
 			t.Errorf("after the trip: %v %v, alarms %v, %d served", docs, err, third.ServiceAlarms("s"), in(third))
 		}
@@ -76,20 +77,20 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 
 func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 	inRegion(t, func(r *rig) {
-		p := service.DefaultPolicy()
-		p.Guard.Mode = view.HoldForPerson
+		p := policy.DefaultPolicy()
+		p.Guard.Mode = assemble.HoldForPerson
 		r.decide(p)
 		r.hosts.run(3)
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i1", service.InstanceStarting)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i1", workload.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: view.Declined, By: "ann"}); err != nil {
+		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)
 		}
-		docs, _, err := r.store.List(context.Background(), service.KindPolicy)
+		docs, _, err := r.store.List(context.Background(), KindPolicy)
 		if err != nil || len(docs) != 1 {
 			t.Fatalf("%d changes, %v", len(docs), err)
 		}
@@ -106,7 +107,7 @@ func TestADecisionAboutAGuardThatHoldsNothingIsRefused(t *testing.T) {
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: view.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
+		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
 			t.Errorf("got %v", err)
 		}
 	})

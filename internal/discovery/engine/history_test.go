@@ -10,9 +10,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -88,7 +88,7 @@ func TestHistoryThatWasSealedAndNotYetErasedIsReadOnce(t *testing.T) {
 		all := r.history()
 		var docs []Sealed
 		for _, x := range all {
-			docs = append(docs, Sealed{Kind: service.KindTransition, Name: x.key().Name, At: x.At, Body: x.write().Body})
+			docs = append(docs, Sealed{Kind: KindTransition, Name: x.key().Name, At: x.At, Body: x.write().Body})
 		}
 		for range 2 { // and so is a part that was sealed again
 			if err := NewArchive(r.bucket).Seal(context.Background(), "s", docs, time.Now()); err != nil {
@@ -130,7 +130,7 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 		policies := 0
 		err := NewArchive(r.bucket).Read(context.Background(), "s", func(docs []Sealed) bool {
 			for _, d := range docs {
-				if d.Kind == service.KindPolicy {
+				if d.Kind == KindPolicy {
 					policies++
 				}
 			}
@@ -148,7 +148,7 @@ func (r *rig) putPolicy(p Policy) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: service.KindPolicy, Name: "s.1"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s.1"}, Any: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "policy", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
 
 func (r *rig) rows() (rows []registry.Instance, versions map[string]uint64) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), service.KindInstance)
+	docs, _, err := r.store.List(context.Background(), KindInstance)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -201,7 +201,7 @@ func TestRowsAreWrittenWhenTheyChangeAndWithTheTransitionsOfTheSecond(t *testing
 		if len(rows) != 2 || !rows[0].EverReady || rows[0].Handle == rows[1].Handle {
 			t.Fatalf("the rows are %+v", rows)
 		}
-		docs, _, err := r.store.List(context.Background(), service.KindTransition)
+		docs, _, err := r.store.List(context.Background(), KindTransition)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -215,7 +215,7 @@ func TestRowsAreWrittenWhenTheyChangeAndWithTheTransitionsOfTheSecond(t *testing
 			}
 		}
 		for i := range 10 { // a ready path that comes and goes is no change of a row, nor is another listing
-			r.hosts.set("i1", []service.InstanceState{service.InstanceStarting, service.InstanceLive}[i%2])
+			r.hosts.set("i1", []workload.InstanceState{workload.InstanceStarting, workload.InstanceLive}[i%2])
 			time.Sleep(2 * time.Second)
 		}
 		synctest.Wait()
@@ -239,7 +239,7 @@ func TestATerminatingInstanceIsNotInTheFirstViewOfATerm(t *testing.T) {
 		r.hosts.run(2)
 		first := r.begin()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i2", service.InstanceDraining)
+		r.hosts.set("i2", workload.InstanceDraining)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		first.stop()
@@ -275,11 +275,11 @@ func TestWhereNoRowsWereKeptTheRecordedTransitionsStandForThem(t *testing.T) {
 		r.hosts.run(2)
 		first := r.begin()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		first.stop()
-		r.eraseAll(service.KindInstance, service.KindHandles)
+		r.eraseAll(KindInstance, KindHandles)
 		r.hosts.edit(func() { r.hosts.away = true })
 		second := r.begin()
 		defer second.stop()
@@ -296,7 +296,7 @@ func TestAHandleIsNeverUsedAgainThoughAllTracesOfItAreGone(t *testing.T) {
 		var top uint32
 		first.peek(func(x *term) { top = x.reg.Next() })
 		first.stop()
-		r.eraseAll(service.KindTransition, service.KindInstance)
+		r.eraseAll(KindTransition, KindInstance)
 		r.bucket.mu.Lock()
 		clear(r.bucket.held)
 		r.bucket.mu.Unlock()

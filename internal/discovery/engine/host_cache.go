@@ -4,22 +4,22 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // cachedHost is a host report that the registry fully reflects, so applying it again would change
 // nothing. Code that changes how a report is interpreted must delete the entry from term.hostCache.
 type cachedHost struct {
-	state   service.HostState
+	state   workload.HostState
 	running int
 	// Each heartbeat renews the self-reports of the host's instances.
 	ready   []evidence.SelfReport
-	unready []service.Instance // processed in each tick to measure detection latency
+	unready []workload.Instance // processed in each tick to measure detection latency
 }
 
 // cached returns the host's cache entry, or nil if its report has to be applied.
-func (t *term) cached(h service.HostState) *cachedHost {
+func (t *term) cached(h workload.HostState) *cachedHost {
 	c := t.hostCache[h.Name]
 	if c == nil || !sameReport(c.state, h) {
 		return nil
@@ -27,21 +27,21 @@ func (t *term) cached(h service.HostState) *cachedHost {
 	return c
 }
 
-func sameReport(a, b service.HostState) bool {
+func sameReport(a, b workload.HostState) bool {
 	return a.Zone == b.Zone && a.Reported == b.Reported && a.Answers == b.Answers &&
 		heartbeating(a) == heartbeating(b) && sameInstances(a.Instances, b.Instances)
 }
 
-func sameInstances(a, b []service.Instance) bool {
+func sameInstances(a, b []workload.Instance) bool {
 	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0] || reflect.DeepEqual(a, b))
 }
 
-func heartbeating(h service.HostState) bool {
+func heartbeating(h workload.HostState) bool {
 	return h.Connected && h.Reported && h.Silent <= fresh
 }
 
 // applyHost updates the registry from a host's report and submits its instances' self-reports.
-func (t *term) applyHost(h service.HostState, now int64) {
+func (t *term) applyHost(h workload.HostState, now int64) {
 	if c := t.cached(h); c != nil {
 		t.ingest.SelfReports(c.ready)
 		for _, i := range c.unready {
@@ -65,7 +65,7 @@ func (t *term) applyHost(h service.HostState, now int64) {
 	}
 }
 
-func (t *term) newCachedHost(h service.HostState) *cachedHost {
+func (t *term) newCachedHost(h workload.HostState) *cachedHost {
 	c := &cachedHost{state: h, running: running(h)}
 	if !heartbeating(h) {
 		return c
@@ -85,8 +85,8 @@ func (t *term) newCachedHost(h service.HostState) *cachedHost {
 }
 
 // hostListings holds the instances that each host currently reports, by host name.
-type hostListings map[string][]service.Instance
+type hostListings map[string][]workload.Instance
 
 func (l hostListings) contains(host, id string) bool {
-	return slices.ContainsFunc(l[host], func(i service.Instance) bool { return i.ID == id })
+	return slices.ContainsFunc(l[host], func(i workload.Instance) bool { return i.ID == id })
 }

@@ -11,9 +11,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
@@ -60,7 +60,7 @@ func TestAssignment_EqualsRebuildAcrossProberCapacity(t *testing.T) {
 		c.connect("p")
 		c.run(1)
 		for _, step := range []struct{ add, remove int }{{3, 0}, {0, 1}, {0, 4}, {1, 0}} {
-			c.hosts.edit(func(hosts []service.HostState) {
+			c.hosts.edit(func(hosts []workload.HostState) {
 				hosts[0].Instances = hosts[0].Instances[step.remove:]
 				c.add(&hosts[0], step.add)
 			})
@@ -85,7 +85,7 @@ func newChurn(r *rig, hosts, instances int) *churn {
 		probers: map[*ProberStream]map[uint32]ProbeTarget{},
 	}
 	for i := range hosts {
-		h := service.HostState{Connected: true, Reported: true}
+		h := workload.HostState{Connected: true, Reported: true}
 		h.Name, h.Zone = fmt.Sprint("h", i), fmt.Sprint("z", i%2)
 		c.add(&h, instances)
 		c.hosts.hosts = append(c.hosts.hosts, h)
@@ -96,12 +96,12 @@ func newChurn(r *rig, hosts, instances int) *churn {
 	return c
 }
 
-func (c *churn) add(h *service.HostState, n int) {
+func (c *churn) add(h *workload.HostState, n int) {
 	for range n {
 		c.created++
-		h.Instances = append(h.Instances, service.Instance{
+		h.Instances = append(h.Instances, workload.Instance{
 			ID: fmt.Sprintf("i%05d", c.created), Service: "s", Revision: "s-00001", Host: h.Name,
-			Slot: service.SlotID("s-00001", c.created), Address: "127.0.0.1:1", State: service.InstanceLive,
+			Slot: workload.SlotID("s-00001", c.created), Address: "127.0.0.1:1", State: workload.InstanceLive,
 		})
 	}
 }
@@ -116,7 +116,7 @@ func (c *churn) connect(name string) {
 
 func (c *churn) change(random *rand.Rand) {
 	var withdrawn []string
-	c.hosts.edit(func(hosts []service.HostState) {
+	c.hosts.edit(func(hosts []workload.HostState) {
 		h := &hosts[random.IntN(len(hosts))]
 		i := &h.Instances[random.IntN(len(h.Instances))]
 		switch random.IntN(8) {
@@ -125,11 +125,11 @@ func (c *churn) change(random *rand.Rand) {
 		case 1: // an unexplained removal, which needs confirmation
 			h.Instances = h.Instances[:1]
 		case 2:
-			i.State = service.InstanceExited
+			i.State = workload.InstanceExited
 		case 3:
 			i.Word.Unready = !i.Word.Unready
 		case 4:
-			i.Word.Dependencies = []service.DependencyWord{{Name: "db", Degraded: random.IntN(1000)}}
+			i.Word.Dependencies = []workload.DependencyWord{{Name: "db", Degraded: random.IntN(1000)}}
 		case 5:
 			i.Address = fmt.Sprint("127.0.0.1:", 2+random.IntN(1000))
 		case 6:

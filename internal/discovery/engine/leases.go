@@ -8,12 +8,12 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -154,7 +154,7 @@ func (t *term) lease(by, id string) (registry.Instance, error) {
 
 // Renew gives a lease its full term anew. The word is evidence of the class
 // self.
-func (p *Plane) Renew(by, id string, word service.Word) error {
+func (p *Plane) Renew(by, id string, word workload.Word) error {
 	t := p.current()
 	if t == nil {
 		return errNotObserving
@@ -174,8 +174,8 @@ func (p *Plane) Renew(by, id string, word service.Word) error {
 		t.reg.Put(x)
 		t.enter(x)
 	}
-	t.ingest.Self(x.Handle, x.Handle, selfOf(service.InstanceLive, word, t.inForce(x.Service).Dependencies))
-	if t.words[id] = word; word.Equal(service.Word{}) {
+	t.ingest.Self(x.Handle, x.Handle, selfOf(workload.InstanceLive, word, t.inForce(x.Service).Dependencies))
+	if t.words[id] = word; word.Equal(workload.Word{}) {
 		delete(t.words, id)
 	}
 	return nil
@@ -248,7 +248,7 @@ func (t *term) unrouted() {
 		if t.lead.Knows(name) {
 			continue
 		}
-		r := view.Route{Service: name, Splits: []view.Split{{Percent: 100, Group: name}}}
+		r := routetable.Route{Service: name, Splits: []routetable.Split{{Percent: 100, Group: name}}}
 		for _, x := range t.reg.Of(name) {
 			if x.Source != registry.Host && !slices.Contains(r.Splits[0].Allowed, x.Revision) {
 				r.Splits[0].Allowed = append(r.Splits[0].Allowed, x.Revision)

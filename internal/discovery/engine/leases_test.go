@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -36,7 +36,7 @@ func (l *leading) renewing(t *testing.T, ids []string, d time.Duration) {
 	t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
 		for _, id := range ids {
-			if err := l.Renew(ann, id, service.Word{}); err != nil {
+			if err := l.Renew(ann, id, workload.Word{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -77,7 +77,7 @@ func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *test
 		if v := l.View("m"); v.Endpoints[1].Weight == 0 || v.Endpoints[2].Weight != 0 {
 			t.Errorf("the view is %+v", v)
 		}
-		if err := l.Renew(ann, ids[2], service.Word{}); err != nil { // late, and not too late
+		if err := l.Renew(ann, ids[2], workload.Word{}); err != nil { // late, and not too late
 			t.Fatal(err)
 		}
 		l.renewing(t, ids, 20*time.Second)
@@ -88,7 +88,7 @@ func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *test
 		if got := l.of("m"); got != "eligible serving, eligible serving" {
 			t.Errorf("long after: %s", got)
 		}
-		if err := l.Renew(ann, ids[2], service.Word{}); errcode.CodeOf(err) != errcode.NotFound {
+		if err := l.Renew(ann, ids[2], workload.Word{}); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("a renewal of one that is gone: %v", err)
 		}
 	})
@@ -169,7 +169,7 @@ func TestALeaseIsRenewedByWhomRegisteredItOnly(t *testing.T) {
 		time.Sleep(time.Second)
 		ids := l.register(t, 1)
 		const eve = "spiffe://fairlead/operator/eve"
-		if err := l.Renew(eve, ids[0], service.Word{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
+		if err := l.Renew(eve, ids[0], workload.Word{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("another's renewal: %v", err)
 		}
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
@@ -178,7 +178,7 @@ func TestALeaseIsRenewedByWhomRegisteredItOnly(t *testing.T) {
 		if n := l.current().ingest.Discarded()[evidence.NotItself]; n != 2 {
 			t.Errorf("%d are counted, want 2", n)
 		}
-		if err := l.Renew(ann, ids[0], service.Word{Unready: true}); err != nil {
+		if err := l.Renew(ann, ids[0], workload.Word{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(3 * time.Second)
@@ -220,7 +220,7 @@ func (r *rig) declareExternal(name string, endpoints ...ExternalEndpoint) {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: service.KindExternal, Name: name}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindExternal, Name: name}, Any: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("external", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -273,7 +273,7 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 		renew := func(ids []string, seconds int) {
 			for range seconds {
 				for _, id := range ids {
-					if err := l.Renew(ann, id, service.Word{}); err != nil {
+					if err := l.Renew(ann, id, workload.Word{}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -282,7 +282,7 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 			synctest.Wait()
 		}
 		renew(ids, 5)
-		if err := l.Renew(ann, ids[0], service.Word{Unready: true}); err != nil {
+		if err := l.Renew(ann, ids[0], workload.Word{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 func TestAnInstanceThatIsToStopLeavesTheViewsBeforeItsHostIsTold(t *testing.T) {
@@ -85,11 +85,11 @@ func TestWhatEndsIsOutOfTheViewAtOnceAndWhatEndsWithinTheWindowAfterItTogether(t
 			}
 		}
 		expect("before", "[i1 i2 i3 i4]")
-		r.hosts.set("i1", service.InstanceExited)
+		r.hosts.set("i1", workload.InstanceExited)
 		time.Sleep(time.Millisecond)
 		expect("at once", "[i2 i3 i4]")
 		for _, id := range []string{"i2", "i3"} {
-			r.hosts.set(id, service.InstanceExited)
+			r.hosts.set(id, workload.InstanceExited)
 			time.Sleep(time.Millisecond)
 			expect("within the window", "[i2 i3 i4]")
 		}

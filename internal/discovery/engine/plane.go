@@ -19,11 +19,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -34,7 +35,7 @@ type Hosts interface {
 	// States returns every host seen since the leader started, with its instances. The result must
 	// not be modified afterwards. Returning the same Instances slice for an unchanged host saves
 	// comparing its elements.
-	States() []service.HostState
+	States() []workload.HostState
 	// Changed is closed at the next change of States.
 	Changed() <-chan struct{}
 }
@@ -46,7 +47,7 @@ type Lead interface {
 	// this control leads still.
 	Commit(ctx context.Context, writes []store.Write) error
 	// Routes that are published, and the sequence of the last change of any.
-	Routes() ([]view.Route, uint64)
+	Routes() ([]routetable.Route, uint64)
 	// RoutesChanged is closed at the next change of any of them; nil is never.
 	RoutesChanged() <-chan struct{}
 	// Sequence returns a store sequence that advances whenever a document of one of the kinds

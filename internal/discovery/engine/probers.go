@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -43,7 +42,7 @@ type ProberRecord struct {
 	Targets []string `json:"targets"` // instances, sorted
 }
 
-func (r ProberRecord) key() store.Key { return store.Key{Kind: service.KindProber, Name: r.Name} }
+func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber, Name: r.Name} }
 
 func (r ProberRecord) write() store.Write {
 	b, err := json.Marshal(r)
@@ -144,7 +143,7 @@ func (p *probing) sorted() []*proberMember {
 // loadProbers reads who there was, and who looked at what. Each has a while to
 // come back: until then its targets are its own.
 func (t *term) loadProbers(ctx context.Context) bool {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindProber)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindProber)
 	if err != nil {
 		t.log.Warn("cannot read the probers", "error", err)
 		return false

@@ -11,9 +11,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -107,7 +107,7 @@ func TestWithTheWholeIngestDownNobodyIsWithdrawn(t *testing.T) {
 		for name := range f.eyes {
 			f.net.mute(name, true)
 		}
-		f.zones.edit(func(hosts []service.HostState) {
+		f.zones.edit(func(hosts []workload.HostState) {
 			for i := range hosts {
 				hosts[i].Silent = time.Minute
 			}
@@ -320,7 +320,7 @@ func TestAClosedPortIsOutWithinTenSecondsWhereCallersSufficeAndProbersOnlyConfir
 func TestProbesThatFailWhileEnoughCallsSucceedRemoveNobodyAndItIsSaid(t *testing.T) {
 	inFleet(t, []string{"a"}, 3, 2, func(f *fleet) {
 		f.leader.lead.setReady("/ready")
-		f.zones.edit(func([]service.HostState) {})
+		f.zones.edit(func([]workload.HostState) {})
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		f.calls(r, &number, 20, 30, nil)
 		f.net.set(instanceOf("a", 0).Address, "fails")
@@ -426,7 +426,7 @@ func TestWithoutAnyProberTheHostsWordSuffices(t *testing.T) {
 // recorded are the probers' records: :: prober → instances.
 func (f *fleet) recorded() (targets map[string]string, version uint64) {
 	f.t.Helper()
-	docs, _, err := f.store.List(f.t.Context(), service.KindProber)
+	docs, _, err := f.store.List(f.t.Context(), KindProber)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -639,7 +639,7 @@ func (f *fleet) dialsOf(name string) int {
 func TestAnInstanceThatIsStoppedIsLookedAtNoMore(t *testing.T) {
 	inFleet(t, []string{"a"}, 2, 2, func(f *fleet) {
 		f.after(20 * time.Second)
-		f.zones.edit(func(hosts []service.HostState) { hosts[0].Instances[0].State = service.InstanceDraining })
+		f.zones.edit(func(hosts []workload.HostState) { hosts[0].Instances[0].State = workload.InstanceDraining })
 		f.after(2 * time.Second)
 		f.net.set(instanceOf("a", 0).Address, "closed")
 		f.after(20 * time.Second)
@@ -790,7 +790,7 @@ func TestTheNumberOfAProberIsNeverGivenToAnother(t *testing.T) {
 		f.lead() // it knows what is recorded
 		f.look("p-new", "a")
 		f.after(5 * time.Second)
-		docs, _, err := f.store.List(t.Context(), service.KindProber)
+		docs, _, err := f.store.List(t.Context(), KindProber)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -98,7 +98,7 @@ func TestAProcessThatEndedLeavesItsViewBetweenTwoSecondsOnceThatIsRecorded(t *te
 		defer l.stop()
 		time.Sleep(3*time.Second + 300*time.Millisecond)
 		r.expectPublished(f, "begin 1; i1 i2 i3 i4 of 4, 1/1 urgent false")
-		r.hosts.set("i1", service.InstanceExited)
+		r.hosts.set("i1", workload.InstanceExited)
 		time.Sleep(2 * window)
 		r.expectPublished(f, "i2 i3 i4 of 4, 1/2 urgent true, after its record")
 		time.Sleep(time.Second) // the rest: that it counts no more

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -53,7 +52,7 @@ func recordOf(t evaluate.Transition, row registry.Instance, at time.Time) Record
 // key is in the order of ticks within a service; an instance has one change in
 // a tick at most.
 func (r Record) key() store.Key {
-	return store.Key{Kind: service.KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Row.Handle)}
+	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Row.Handle)}
 }
 
 // write may be repeated: the record says the same each time.

@@ -20,6 +20,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -114,8 +116,8 @@ var epochKey = store.Key{Kind: service.KindLeader, Name: "epoch"}
 
 // lead is bound to its epoch by the store.
 type lead struct {
-	revoked []view.SlotRange // guarded by mu
-	evicted bool             // guarded by mu
+	revoked []routetable.SlotRange // guarded by mu
+	evicted bool                   // guarded by mu
 	retired bool
 
 	store   store.Store
@@ -165,19 +167,19 @@ func (l *lead) Commit(ctx context.Context, writes []store.Write) error {
 	return err
 }
 
-func (l *lead) Routes() ([]view.Route, uint64) {
+func (l *lead) Routes() ([]routetable.Route, uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.deleted {
 		return nil, 2
 	}
-	return []view.Route{{Service: "s", Revoked: l.revoked, Splits: []view.Split{{Revision: "s-00001", Percent: 100, Group: "s-00001", Allowed: []string{"s-00001"}}}}}, uint64(1 + len(l.revoked))
+	return []routetable.Route{{Service: "s", Revoked: l.revoked, Splits: []routetable.Split{{Revision: "s-00001", Percent: 100, Group: "s-00001", Allowed: []string{"s-00001"}}}}}, uint64(1 + len(l.revoked))
 }
 
 func (l *lead) RoutesChanged() <-chan struct{} { return nil }
 
 func (l *lead) Sequence(...string) uint64 {
-	_, at, err := l.store.List(context.Background(), service.KindContract)
+	_, at, err := l.store.List(context.Background(), KindContract)
 	if err != nil {
 		return 0
 	}
@@ -217,7 +219,7 @@ func (l *lead) ReadyPath(string, string) string {
 // hosts is one host.
 type hosts struct {
 	mu      sync.Mutex
-	all     []service.Instance
+	all     []workload.Instance
 	silent  time.Duration
 	away    bool // it was not heard since the leader started
 	changed chan struct{}
@@ -226,13 +228,13 @@ type hosts struct {
 	left    bool
 }
 
-func (h *hosts) States() []service.HostState {
+func (h *hosts) States() []workload.HostState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.away {
 		return nil
 	}
-	return []service.HostState{{Host: service.Host{Name: "a", Zone: "z"}, Connected: h.silent == 0, Reported: true, Silent: h.silent, Instances: slices.Clone(h.all), Answers: h.answers, Ended: h.ended, Left: h.left}}
+	return []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: h.silent == 0, Reported: true, Silent: h.silent, Instances: slices.Clone(h.all), Answers: h.answers, Ended: h.ended, Left: h.left}}
 }
 
 func (h *hosts) Changed() <-chan struct{} {
@@ -254,15 +256,15 @@ func (h *hosts) run(n int) {
 	h.edit(func() {
 		h.all = nil
 		for i := range n {
-			h.all = append(h.all, service.Instance{
+			h.all = append(h.all, workload.Instance{
 				ID: fmt.Sprint("i", i+1), Service: "s", Revision: "s-00001", Slot: fmt.Sprint("s-00001.", i), Host: "a", Zone: "z",
-				Address: "127.0.0.1:1", State: service.InstanceLive,
+				Address: "127.0.0.1:1", State: workload.InstanceLive,
 			})
 		}
 	})
 }
 
-func (h *hosts) set(id string, s service.InstanceState) {
+func (h *hosts) set(id string, s workload.InstanceState) {
 	h.edit(func() {
 		for i := range h.all {
 			if h.all[i].ID == id {
@@ -293,7 +295,7 @@ func (r *rig) expect(l *leading, want string) {
 // history is what is recorded, oldest first.
 func (r *rig) history() (all []Record) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), service.KindTransition)
+	docs, _, err := r.store.List(context.Background(), KindTransition)
 	if err != nil {
 		r.t.Fatal(err)
 	}

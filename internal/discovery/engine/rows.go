@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 const (
@@ -42,7 +42,7 @@ type answered struct {
 
 // another says whether a host's answer counts as another one than before: it is
 // one, or the host is there and has stood by it for long enough.
-func (t *term) another(h service.HostState, now int64) bool {
+func (t *term) another(h workload.HostState, now int64) bool {
 	was, known := t.answers[h.Name]
 	if known && was.number == h.Answers && (!h.Connected || now-was.at < relistEvery) {
 		return false
@@ -52,11 +52,11 @@ func (t *term) another(h service.HostState, now int64) bool {
 }
 
 // sync takes one host's listing.
-func (t *term) sync(h service.HostState, now int64) {
+func (t *term) sync(h workload.HostState, now int64) {
 	l := registry.Listing{Source: registry.Host, Host: h.Name, Again: !t.another(h, now)}
 	for _, i := range h.Instances {
 		x, known := t.reg.Get(i.ID)
-		if !known && i.State == service.InstanceExited {
+		if !known && i.State == workload.InstanceExited {
 			continue // it ended before it was ever seen
 		}
 		if known && x.Host != h.Name {
@@ -81,20 +81,20 @@ func (t *term) sync(h service.HostState, now int64) {
 
 // tells says whether a host tells why it lists an instance no more: it told its
 // end, it left with nothing running, or another process runs in the slot.
-func tells(h service.HostState, x registry.Instance) bool {
+func tells(h workload.HostState, x registry.Instance) bool {
 	_, ended := slices.BinarySearch(h.Ended, x.ID)
-	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i service.Instance) bool {
-		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service && i.State != service.InstanceExited
+	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i workload.Instance) bool {
+		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service && i.State != workload.InstanceExited
 	})
 }
 
-func (t *term) row(h service.HostState, i service.Instance) registry.Instance {
+func (t *term) row(h workload.HostState, i workload.Instance) registry.Instance {
 	return registry.Instance{
 		ID: i.ID, Handle: t.handles[i.ID], Service: i.Service, Revision: i.Revision, Slot: i.Slot,
 		Host: h.Name, Zone: h.Zone, Address: i.Address, Source: registry.Host,
-		Listening:   i.State == service.InstanceLive,
-		Terminating: i.State == service.InstanceDraining || t.leaves(i.ID) || t.revoked(i),
-		Gone:        i.State == service.InstanceExited,
+		Listening:   i.State == workload.InstanceLive,
+		Terminating: i.State == workload.InstanceDraining || t.leaves(i.ID) || t.revoked(i),
+		Gone:        i.State == workload.InstanceExited,
 	}
 }
 
@@ -131,7 +131,7 @@ func (t *term) takeEnded() (out []Record) {
 		delete(t.hostCache, h.Name)
 		for _, i := range h.Instances {
 			row, known := t.reg.Get(i.ID)
-			if i.State != service.InstanceExited || !known || row.Gone || row.Host != h.Name {
+			if i.State != workload.InstanceExited || !known || row.Gone || row.Host != h.Name {
 				continue
 			}
 			row.Gone, row.Listening = true, false

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 func TestAnInstanceThatItsHostListsNoMoreAndSaysNothingOfGoesWithTheSecondAnswer(t *testing.T) {
@@ -67,7 +67,7 @@ func TestAnInstanceWhoseEndItsHostExplainsGoesAtOnce(t *testing.T) {
 		"its end was told":                  func(h *hosts) { h.all, h.ended = nil, []string{"i0", "i1"} },
 		"another process runs in the slot":  func(h *hosts) { h.all[0].ID = "i2" },
 		"the host left with nothing behind": func(h *hosts) { h.all, h.left = nil, true },
-		"it was to stop":                    func(h *hosts) { h.all[0].State = service.InstanceDraining },
+		"it was to stop":                    func(h *hosts) { h.all[0].State = workload.InstanceDraining },
 	} {
 		t.Run(why, func(t *testing.T) {
 			inRegion(t, func(r *rig) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -21,7 +20,7 @@ type rowWrite struct {
 
 // write may be repeated: it says the same each time.
 func (w rowWrite) write(id string) store.Write {
-	key := store.Key{Kind: service.KindInstance, Name: id}
+	key := store.Key{Kind: KindInstance, Name: id}
 	if w.erased {
 		return erase(key)
 	}
@@ -61,7 +60,7 @@ func (r *records) unstage(id string) {
 // readRows reads the rows that the store has, by handle. One that cannot be
 // read is passed over: its authority will name the instance again.
 func (t *term) readRows(ctx context.Context) (rows map[string]registry.Instance, ok bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindInstance)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindInstance)
 	if err != nil {
 		t.log.Warn("cannot read the registry's rows", "error", err)
 		return nil, false
@@ -83,7 +82,7 @@ func (t *term) readRows(ctx context.Context) (rows map[string]registry.Instance,
 const handleBlock = 1 << 12
 
 // handlesKey is where the first handle stands that was never given away.
-var handlesKey = store.Key{Kind: service.KindHandles, Name: "instances"}
+var handlesKey = store.Key{Kind: KindHandles, Name: "instances"}
 
 // handles is what the record says.
 type handles struct {

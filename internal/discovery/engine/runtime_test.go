@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // differences as one line each, e.g. "a i1 held".
@@ -48,7 +48,7 @@ func TestAuthorityAndRegistryAreComparedRowByRow(t *testing.T) {
 		r.hosts.edit(func() {
 			r.hosts.all[0].Address = "127.0.0.1:2"
 			r.hosts.all[1].ID = "i9"
-			r.hosts.all[2].State = service.InstanceExited
+			r.hosts.all[2].State = workload.InstanceExited
 		})
 		expect(`host a: 3 listed, 4 registered, answers true
 a i1 address: 127.0.0.1:2 127.0.0.1:1
@@ -95,9 +95,9 @@ func TestFlapsShowWhoWasQuarantinedAndTheChangesThatEarnedIt(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for range 3 {
-			r.hosts.set("i2", service.InstanceStarting)
+			r.hosts.set("i2", workload.InstanceStarting)
 			time.Sleep(3 * time.Second)
-			r.hosts.set("i2", service.InstanceLive)
+			r.hosts.set("i2", workload.InstanceLive)
 			time.Sleep(40 * time.Second)
 		}
 		synctest.Wait()
@@ -119,9 +119,9 @@ func TestFlapsShowWhoWasQuarantinedAndTheChangesThatEarnedIt(t *testing.T) {
 		})
 		for range 5 {
 			time.Sleep(100 * time.Second)
-			r.hosts.set("i2", service.InstanceStarting)
+			r.hosts.set("i2", workload.InstanceStarting)
 			time.Sleep(3 * time.Second)
-			r.hosts.set("i2", service.InstanceLive)
+			r.hosts.set("i2", workload.InstanceLive)
 		}
 		synctest.Wait()
 		all = Quarantines(r.history())
@@ -183,7 +183,7 @@ func TestLeasesAreComparedWithTheirRenewalsAndDeclarationsWithTheirRows(t *testi
 		expect("lease caller/x: 2 listed, 2 registered, answers true\nexternal pay: 2 listed, 2 registered, answers true")
 		for range 4 {
 			time.Sleep(10 * time.Second)
-			if err := l.Renew("caller/x", one, service.Word{}); err != nil {
+			if err := l.Renew("caller/x", one, workload.Word{}); err != nil {
 				t.Fatal(err)
 			}
 		}

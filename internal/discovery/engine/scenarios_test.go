@@ -8,8 +8,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -58,7 +60,7 @@ func TestWithTheLastMinuteOfEvidenceDamagedTheRecordedVerdictsStand(t *testing.T
 		r.hosts.run(2)
 		first := r.begin()
 		time.Sleep(100 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(30 * time.Second)
 		first.stop()
 		r.damage(1000)
@@ -80,7 +82,7 @@ func TestVersionsAndTicksNeverFallAcrossRestartsEpochsAndSetBackClocks(t *testin
 		for i, back := range []time.Duration{0, 0, 10 * time.Hour, -10 * time.Hour, 1000 * time.Hour} {
 			r.now = func() time.Time { return time.Now().Add(-back) }
 			l := r.begin()
-			r.hosts.set("i1", []service.InstanceState{service.InstanceStarting, service.InstanceLive}[i%2])
+			r.hosts.set("i1", []workload.InstanceState{workload.InstanceStarting, workload.InstanceLive}[i%2])
 			time.Sleep(40 * time.Second)
 			synctest.Wait()
 			f.mu.Lock()
@@ -128,21 +130,21 @@ func TestWhileControlIsAwayForTenMinutesNoLeasedInstanceIsLost(t *testing.T) {
 
 func TestManyDecisionsAtOnceAreEachOfTheirOwnTrip(t *testing.T) {
 	inRegion(t, func(r *rig) {
-		p := service.DefaultPolicy()
-		p.Guard.Mode = view.HoldForPerson
+		p := policy.DefaultPolicy()
+		p.Guard.Mode = assemble.HoldForPerson
 		r.decide(p)
 		r.hosts.run(4)
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for i := range 3 {
-			r.hosts.set(fmt.Sprint("i", i+1), service.InstanceStarting)
+			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
 		}
 		time.Sleep(3 * time.Second)
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: view.Accepted}); err == nil {
+		if _, err := l.Decide(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {
 			t.Error("a decision about a zone in which nothing waits is taken")
 		}
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Group: "s-00001", Zone: "z", Decision: view.Declined}); err != nil {
+		if _, err := l.Decide(context.Background(), "s", GuardDecision{Group: "s-00001", Zone: "z", Decision: assemble.Declined}); err != nil {
 			t.Error(err)
 		}
 	})

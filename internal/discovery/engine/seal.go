@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -88,7 +87,7 @@ func (t *term) collect(ctx context.Context, before map[string]bool) map[string]b
 		err := t.bury(ctx, name)
 		if err == nil {
 			err = t.lead.Commit(ctx, []store.Write{
-				erase(store.Key{Kind: service.KindContract, Name: name}), erase(store.Key{Kind: service.KindGovernance, Name: name}),
+				erase(store.Key{Kind: KindContract, Name: name}), erase(store.Key{Kind: KindGovernance, Name: name}),
 			})
 		}
 		if err != nil {
@@ -120,7 +119,7 @@ func (t *term) sealRound(ctx context.Context) error {
 
 // policies are the recorded changes of policies: :: service → records, oldest first.
 func (t *term) policies(ctx context.Context) (map[string][]entry, error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindPolicy)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindPolicy)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
 	}

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -89,14 +89,14 @@ func (t *term) routes() {
 			t.contract(r.Service)
 		}
 		t.eval.SetEvicted(r.Service, t.lead.Evicted(r.Service))
-		if was, is := t.routed[r.Service]; is && service.SamePlan(was, r) && slices.Equal(was.Revoked, r.Revoked) {
+		if was, is := t.routed[r.Service]; is && routetable.SamePlan(was, r) && slices.Equal(was.Revoked, r.Revoked) {
 			continue
 		}
 		t.routed[r.Service], t.turning[r.Service] = r, true
 		t.eval.SetRoute(r)
 		t.applyRevocations(r)
 	}
-	maps.DeleteFunc(t.routed, func(name string, _ view.Route) bool { return !routed[name] })
+	maps.DeleteFunc(t.routed, func(name string, _ routetable.Route) bool { return !routed[name] })
 	t.forgetServices()
 }
 

@@ -9,9 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -24,7 +26,7 @@ type caller struct {
 	mu       sync.Mutex
 	load     slo.Load
 	lacks    []string
-	held     *view.HeldService
+	held     *viewcache.HeldService
 	last     *view.Service
 	versions int
 	shed     time.Duration
@@ -120,11 +122,11 @@ func (c *caller) picks() (ids []string) {
 	return ids
 }
 
-func process(id, revision string, s service.InstanceState) service.Instance {
-	return service.Instance{ID: id, Service: "s", Revision: revision, Slot: revision + "." + id, Host: "a", Zone: "z", Address: "127.0.0.1:1", State: s}
+func process(id, revision string, s workload.InstanceState) workload.Instance {
+	return workload.Instance{ID: id, Service: "s", Revision: revision, Slot: revision + "." + id, Host: "a", Zone: "z", Address: "127.0.0.1:1", State: s}
 }
 
-func (h *hosts) start(all ...service.Instance) {
+func (h *hosts) start(all ...workload.Instance) {
 	h.edit(func() { h.all = append(h.all, all...) })
 }
 
@@ -142,11 +144,11 @@ func TestInABurstWithdrawalsKeepTheirBudgetAndTheRestIsShedDeclaredAndArrives(t 
 		diedAt, cameAt := map[string]time.Duration{}, map[string]time.Duration{}
 		for n := range 400 { // forty seconds: ten starts a second, an end every four
 			id := fmt.Sprintf("n%03d", n)
-			r.hosts.start(process(id, "s-00001", service.InstanceLive))
+			r.hosts.start(process(id, "s-00001", workload.InstanceLive))
 			cameAt[id] = time.Since(c.began)
 			if n%40 == 39 {
 				dead := fmt.Sprint("i", 1+n/40)
-				r.hosts.set(dead, service.InstanceExited)
+				r.hosts.set(dead, workload.InstanceExited)
 				diedAt[dead] = time.Since(c.began)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -187,11 +189,11 @@ type turned struct {
 	to atomic.Bool
 }
 
-func (l *turned) Routes() ([]view.Route, uint64) {
+func (l *turned) Routes() ([]routetable.Route, uint64) {
 	if !l.to.Load() {
 		return l.lead.Routes()
 	}
-	return []view.Route{{Service: "s", Splits: []view.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}}, 2
+	return []routetable.Route{{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}}, 2
 }
 
 func TestARolloutInABurstNeverLeavesACallerWithoutEndpoints(t *testing.T) {
@@ -213,20 +215,20 @@ func TestARolloutInABurstNeverLeavesACallerWithoutEndpoints(t *testing.T) {
 				defer end()
 				time.Sleep(20 * time.Second) // the window is at its longest
 				for i := range 3 {
-					r.hosts.start(process(fmt.Sprint("j", i+1), "s-00002", service.InstanceLive))
+					r.hosts.start(process(fmt.Sprint("j", i+1), "s-00002", workload.InstanceLive))
 				}
 				time.Sleep(5 * time.Second)
 				l.to.Store(true)
 				time.Sleep(max(stop, time.Millisecond))
 				for i := range 3 {
 					if stop > 0 {
-						r.hosts.set(fmt.Sprint("i", i+1), service.InstanceDraining)
+						r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceDraining)
 					}
 				}
 				time.Sleep(stop / 2)
 				ended := time.Now()
 				for i := range 3 {
-					r.hosts.set(fmt.Sprint("i", i+1), service.InstanceExited)
+					r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceExited)
 				}
 				var without time.Duration // since when it has had nobody that is there
 				for range 800 {

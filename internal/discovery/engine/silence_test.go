@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,7 +17,7 @@ func (f *fleet) deaf() {
 	for name := range f.eyes {
 		f.net.mute(name, true)
 	}
-	f.zones.edit(func(hosts []service.HostState) {
+	f.zones.edit(func(hosts []workload.HostState) {
 		for i := range hosts {
 			hosts[i].Silent = time.Minute
 		}
@@ -56,7 +56,7 @@ func TestWithTheLastMinuteLostTheRecordedVerdictsStandUntilFreshEvidenceMovesThe
 		r.hosts.run(2)
 		first := r.begin()
 		time.Sleep(100 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting)
+		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(30 * time.Second)
 		first.stop()
 		r.damage(60 / evidence.FlushEvery)

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
@@ -150,7 +149,7 @@ func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.P
 // recorded are a service's transitions, in the order of their ticks: those of
 // the store, and sealed ones since.
 func (t *term) recorded(ctx context.Context, name string, since time.Time) (all []Record, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindTransition)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindTransition)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
 	}
@@ -170,7 +169,7 @@ func (t *term) recorded(ctx context.Context, name string, since time.Time) (all 
 // earlier are the contracts that were in force before the present one, since
 // some time before the window: each until the second after it was replaced.
 func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (out []evaluate.Earlier, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, service.KindPolicy)
+	docs, _, err := t.p.cfg.Store.List(ctx, KindPolicy)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
 	}

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -43,17 +43,17 @@ func (r *rig) troubled(f func(l *leading)) {
 	first := r.begin()
 	first.callers(45, nil)
 	first.callers(40, map[string]uint32{"i1": 7})
-	r.hosts.set("i2", service.InstanceStarting)
+	r.hosts.set("i2", workload.InstanceStarting)
 	first.callers(5, nil)
-	r.hosts.set("i2", service.InstanceLive)
+	r.hosts.set("i2", workload.InstanceLive)
 	first.callers(60, map[string]uint32{"i3": 3}) // a tremor that is no reason
 	first.stop()
 	l := r.begin()
 	defer l.stop()
 	synctest.Wait()
-	r.hosts.edit(func() { r.hosts.all[3].State = service.InstanceExited })
+	r.hosts.edit(func() { r.hosts.all[3].State = workload.InstanceExited })
 	l.callers(3, nil)
-	r.hosts.edit(func() { r.hosts.all[3].ID, r.hosts.all[3].State = "i5", service.InstanceLive })
+	r.hosts.edit(func() { r.hosts.all[3].ID, r.hosts.all[3].State = "i5", workload.InstanceLive })
 	l.callers(40, map[string]uint32{"i3": 3})
 	synctest.Wait()
 	f(l)
@@ -105,9 +105,9 @@ func TestATrialBeginsWithWhatWasRecordedBeforeItsWindow(t *testing.T) {
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(10 * time.Second)
-		r.hosts.set("i2", service.InstanceStarting) // for longer than what a trial folds before its window
+		r.hosts.set("i2", workload.InstanceStarting) // for longer than what a trial folds before its window
 		time.Sleep((settling + 100) * time.Second)
-		r.hosts.set("i2", service.InstanceLive)
+		r.hosts.set("i2", workload.InstanceLive)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		got := l.try(t, DefaultContract(), 60*time.Second)
@@ -200,8 +200,8 @@ func (r *rig) replaces(was, is eligibility.Contract) {
 	r.applied++
 	change := Policy{Service: "s", At: time.Now(), What: "contract", Before: encode(was)}
 	_, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
-		{Key: store.Key{Kind: service.KindContract, Name: "s"}, Any: true, Body: encode(is)},
-		{Key: store.Key{Kind: service.KindPolicy, Name: fmt.Sprint("s.", r.applied)}, Any: true, Body: encode(change)},
+		{Key: store.Key{Kind: KindContract, Name: "s"}, Any: true, Body: encode(is)},
+		{Key: store.Key{Kind: KindPolicy, Name: fmt.Sprint("s.", r.applied)}, Any: true, Body: encode(change)},
 	}})
 	if err != nil {
 		r.t.Fatal(err)

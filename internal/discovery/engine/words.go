@@ -5,16 +5,16 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // self is what a workload says of itself, through its host: that it listens and
 // its ready path answers, or that it drains, and what it said by the instance
 // API. A host speaks for its own instances only.
-func (t *term) self(host string, i service.Instance) {
+func (t *term) self(host string, i workload.Instance) {
 	x, known := t.reg.Get(i.ID)
-	if !known || x.Gone || i.State == service.InstanceExited {
+	if !known || x.Gone || i.State == workload.InstanceExited {
 		return
 	}
 	by := x.Handle
@@ -22,18 +22,18 @@ func (t *term) self(host string, i service.Instance) {
 		by = 0 // it is nobody's: discarded, and counted
 	}
 	c := t.inForce(x.Service)
-	if by != 0 && x.EverReady && (i.State == service.InstanceStarting || i.State == service.InstanceDraining || i.Word.Unready || i.Word.Draining) {
+	if by != 0 && x.EverReady && (i.State == workload.InstanceStarting || i.State == workload.InstanceDraining || i.Word.Unready || i.Word.Draining) {
 		t.detection.sample(by, time.Now())
 	}
 	t.ingest.Self(by, x.Handle, selfOf(i.State, i.Word, c.Dependencies))
 	if by == x.Handle {
-		if delete(t.details, x.ID); i.State == service.InstanceStarting && i.Detail != "" {
+		if delete(t.details, x.ID); i.State == workload.InstanceStarting && i.Detail != "" {
 			t.details[x.ID] = i.Detail
 		}
 	}
 	switch {
 	case by == 0:
-	case i.Word.Equal(service.Word{}):
+	case i.Word.Equal(workload.Word{}):
 		delete(t.words, x.ID)
 	default:
 		t.words[x.ID] = i.Word
@@ -42,10 +42,10 @@ func (t *term) self(host string, i service.Instance) {
 
 // selfOf is the evidence in it: what it names that the contract does not is
 // shown, and counts for nothing.
-func selfOf(state service.InstanceState, w service.Word, declared []eligibility.Dependency) eligibility.Self {
+func selfOf(state workload.InstanceState, w workload.Word, declared []eligibility.Dependency) eligibility.Self {
 	s := eligibility.Self{
-		Ready:    state != service.InstanceStarting && !w.Unready,
-		Draining: state == service.InstanceDraining || w.Draining,
+		Ready:    state != workload.InstanceStarting && !w.Unready,
+		Draining: state == workload.InstanceDraining || w.Draining,
 	}
 	if len(w.Dependencies) == 0 {
 		return s

@@ -8,9 +8,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // says has an instance say of a dependency that it is degraded.
@@ -18,7 +18,7 @@ func (h *hosts) says(id, dependency string, degraded int) {
 	h.edit(func() {
 		for i := range h.all {
 			if h.all[i].ID == id {
-				h.all[i].Word = service.Word{Dependencies: []service.DependencyWord{{Name: dependency, Degraded: degraded, Detail: "slow"}}}
+				h.all[i].Word = workload.Word{Dependencies: []workload.DependencyWord{{Name: dependency, Degraded: degraded, Detail: "slow"}}}
 			}
 		}
 	})
@@ -76,7 +76,7 @@ func TestWhyAHostDoesNotSeeAnInstanceLiveIsToldWithItsVerdict(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() {
-			r.hosts.all[0].State, r.hosts.all[0].Detail = service.InstanceStarting, "its process 7 is stopped"
+			r.hosts.all[0].State, r.hosts.all[0].Detail = workload.InstanceStarting, "its process 7 is stopped"
 		})
 		time.Sleep(2 * time.Second)
 		r.expect(l, "i1 ineligible says-unready, i2 eligible serving")
@@ -84,7 +84,7 @@ func TestWhyAHostDoesNotSeeAnInstanceLiveIsToldWithItsVerdict(t *testing.T) {
 		if d := cmp.Diff([]string{"self: its host says: its process 7 is stopped"}, all[0].Said); d != "" {
 			t.Error(d)
 		}
-		r.hosts.edit(func() { r.hosts.all[0].State = service.InstanceLive })
+		r.hosts.edit(func() { r.hosts.all[0].State = workload.InstanceLive })
 		time.Sleep(40 * time.Second)
 		r.expect(l, "i1 eligible serving, i2 eligible serving")
 		if all, _ := l.Standings("s"); len(all[0].Said) != 0 {
@@ -118,12 +118,12 @@ func TestAWorkloadTakesItselfOutAndComesBackByItsWord(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() {
-			r.hosts.all[0].Word = service.Word{Unready: true}
-			r.hosts.all[1].Word = service.Word{Draining: true}
+			r.hosts.all[0].Word = workload.Word{Unready: true}
+			r.hosts.all[1].Word = workload.Word{Draining: true}
 		})
 		time.Sleep(2 * time.Second)
 		r.expect(l, "i1 ineligible says-unready, i2 ineligible says-draining")
-		r.hosts.edit(func() { r.hosts.all[0].Word = service.Word{} })
+		r.hosts.edit(func() { r.hosts.all[0].Word = workload.Word{} })
 		time.Sleep(40 * time.Second)
 		r.expect(l, "i1 eligible serving, i2 ineligible says-draining")
 	})
@@ -132,12 +132,12 @@ func TestAWorkloadTakesItselfOutAndComesBackByItsWord(t *testing.T) {
 // pair is two hosts, of which the second lists an instance of the first too.
 type pair struct{ *hosts }
 
-func (p pair) States() []service.HostState {
+func (p pair) States() []workload.HostState {
 	all := p.hosts.States()
 	lies := all[0]
 	lies.Name = "b"
-	lies.Instances = []service.Instance{lies.Instances[0]}
-	lies.Instances[0].Host, lies.Instances[0].State, lies.Instances[0].Address = "b", service.InstanceDraining, "127.0.0.1:9"
+	lies.Instances = []workload.Instance{lies.Instances[0]}
+	lies.Instances[0].Host, lies.Instances[0].State, lies.Instances[0].Address = "b", workload.InstanceDraining, "127.0.0.1:9"
 	return append(all, lies)
 }
 

@@ -8,9 +8,11 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -70,8 +72,8 @@ func empty() *Evaluator {
 	c.Dependencies = []eligibility.Dependency{{Name: "database"}}
 	for i := range 450 {
 		name := fmt.Sprintf("service-%03d", i)
-		e.SetService(name, c, view.GuardPolicy{})
-		e.SetRoute(view.Route{Service: name, Splits: []view.Split{{Percent: 100, Group: name + "-00001", Allowed: []string{name + "-00001"}}}})
+		e.SetService(name, c, assemble.GuardPolicy{})
+		e.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{{Percent: 100, Group: name + "-00001", Allowed: []string{name + "-00001"}}}})
 	}
 	return e
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // closed has both probers refused by one instance.
@@ -84,7 +84,7 @@ func TestWhatIsHardOfASecondGivesTheSameStatesEarlyOrWithTheWholeSecond(t *testi
 			}
 		}
 		whole := New(p.Version, p.Epoch, 0)
-		whole.SetService("s", contract, view.GuardPolicy{})
+		whole.SetService("s", contract, assemble.GuardPolicy{})
 		for _, row := range p.reg.Of("s") {
 			row.EverReady = false
 			whole.Enter(row, nil)

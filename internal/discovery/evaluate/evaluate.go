@@ -12,9 +12,11 @@ import (
 	"slices"
 	"unique"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -81,7 +83,7 @@ func (t *Transition) Account() eligibility.Account { return t.State.Explain(t.te
 
 // SetService sets by which contract and guard a service's instances are read.
 // Everything of it is judged again at the next tick.
-func (e *Evaluator) SetService(name string, c eligibility.Contract, g view.GuardPolicy) {
+func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.GuardPolicy) {
 	s := e.service(name)
 	if s.profiled == 0 || s.terms.Profile != c.Profile {
 		s.profiled = e.now
@@ -99,7 +101,7 @@ func (e *Evaluator) SetService(name string, c eligibility.Contract, g view.Guard
 // SetRoute sets which revisions a service's view holds. Before it was called
 // nothing is published of the service: that it is routed nowhere yet says not
 // that it has no instances by intent.
-func (e *Evaluator) SetRoute(r view.Route) {
+func (e *Evaluator) SetRoute(r routetable.Route) {
 	s := e.service(r.Service)
 	s.route, s.routed, s.rerouted, s.tags, s.shares = r, true, true, r.Tags(), r.Shares()
 	e.touched[r.Service] = true

@@ -7,9 +7,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -32,8 +34,8 @@ var contract = func() eligibility.Contract {
 // probers 1 and 2.
 func newPlane(n int, zones ...string) *plane {
 	p := &plane{reg: registry.New(0), ingest: evidence.New(0, 5), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
-	p.SetService("s", contract, view.GuardPolicy{})
-	p.SetRoute(view.Route{Service: "s", Splits: []view.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+	p.SetService("s", contract, assemble.GuardPolicy{})
+	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	for _, zone := range zones {
 		for i := range n {
 			p.enter(registry.Instance{ID: fmt.Sprintf("%s-%03d", zone, i), Service: "s", Revision: "r", Zone: zone, Address: "127.0.0.1:1", Source: registry.Host})
@@ -166,7 +168,7 @@ func TestAServiceThatIsMadeAgainIsNumberedOn(t *testing.T) {
 	p.run(60, good)
 	last := p.published(t).Version
 	p.Forget("s")
-	p.SetRoute(view.Route{Service: "s", Splits: []view.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	if nothing := p.Publish("s", true); nothing.View != nil {
 		t.Errorf("nothing is known of it, and this is published: %+v", nothing.View)
 	}
@@ -270,7 +272,7 @@ func TestTheEvaluatorKilledAtAnyPointIsRebuiltWithTheSameVerdicts(t *testing.T) 
 			last[tr.Handle] = &tr.State
 		}
 		rebuilt := New(p.Version, p.Epoch, 0)
-		rebuilt.SetService("s", contract, view.GuardPolicy{})
+		rebuilt.SetService("s", contract, assemble.GuardPolicy{})
 		Rebuild(rebuilt, p.reg.Of("s"), last, p.ticks)
 		for _, live := range p.Standings("s") {
 			for _, again := range rebuilt.Standings("s") {
@@ -292,7 +294,7 @@ func TestTwoEvaluatorsOnTheSameTicksAgreeToTheBit(t *testing.T) {
 			rows[len(rows)-1-i].EverReady = false
 			other.Enter(rows[len(rows)-1-i], nil)
 		}
-		other.SetService("s", contract, view.GuardPolicy{})
+		other.SetService("s", contract, assemble.GuardPolicy{})
 		for _, tick := range p.ticks {
 			other.Fold(tick)
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -244,7 +245,7 @@ func TestAThirdPartyEndpointLeavesByOutcomesAloneAndStaysWithoutTraffic(t *testi
 	p := newPlane(0)
 	only := contract
 	only.Profile = eligibility.Profile{Outcomes: true}
-	p.SetService("s", only, view.GuardPolicy{})
+	p.SetService("s", only, assemble.GuardPolicy{})
 	for i := range 3 {
 		row, _ := p.reg.Put(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.External, EverReady: true})
 		p.Enter(row, nil)
@@ -271,7 +272,7 @@ func TestASharedDatabaseThatFaltersLowersWeightsAndNobodyLeaves(t *testing.T) {
 	p := newPlane(3, "a", "b")
 	with := contract
 	with.Dependencies = []eligibility.Dependency{{Name: "db"}}
-	p.SetService("s", with, view.GuardPolicy{})
+	p.SetService("s", with, assemble.GuardPolicy{})
 	p.run(60, good)
 	for range 60 {
 		for _, x := range p.reg.Of("s") {
@@ -291,7 +292,7 @@ func TestAMisdeclaredDependencyCannotDrainTheService(t *testing.T) {
 	p := newPlane(3, "a", "b")
 	no, with := false, contract
 	with.Dependencies = []eligibility.Dependency{{Name: "db", Authority: eligibility.Unready, Shared: &no}}
-	p.SetService("s", with, view.GuardPolicy{})
+	p.SetService("s", with, assemble.GuardPolicy{})
 	p.run(60, good)
 	p.published(t)
 	for _, x := range p.reg.Of("s") {

@@ -4,15 +4,16 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *testing.T) {
 	p := newPlane(3, "a")
-	split := func(revision string, percent int) view.Split {
-		return view.Split{Revision: revision, Percent: percent, Group: revision, Allowed: []string{revision}}
+	split := func(revision string, percent int) routetable.Split {
+		return routetable.Split{Revision: revision, Percent: percent, Group: revision, Allowed: []string{revision}}
 	}
-	p.SetRoute(view.Route{Service: "s", Splits: []view.Split{split("r", 100)}})
+	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100)}})
 	p.run(60, good)
 	first := p.Publish("s", true).View
 	if !view.EqualShares(first.Shares, []view.Share{{Percent: 100, Revisions: []string{"r"}}}) {
@@ -21,7 +22,7 @@ func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *
 
 	// A canary comes, and at the same moment an instance ends.
 	p.enter(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host, EverReady: true})
-	p.SetRoute(view.Route{Service: "s", Splits: []view.Split{split("r", 50), split("new", 50)}})
+	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 50), split("new", 50)}})
 	p.run(6, good)
 	ended := p.reg.Of("s")[0]
 	ended.Gone = true
@@ -40,7 +41,7 @@ func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *
 	if _, there := all.Endpoint("z-new"); !there || !view.EqualShares(all.Shares, []view.Share{{Percent: 50, Revisions: []string{"r"}}, {Percent: 50, Revisions: []string{"new"}}}) {
 		t.Errorf("with it (there: %t) the shares are %v", there, all.Shares)
 	}
-	p.SetRoute(view.Route{Service: "s", Splits: []view.Split{split("r", 100), split("new", 0)}})
+	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100), split("new", 0)}})
 	if v := p.Publish("s", true).View; len(v.Shares) != 2 || v.Shares[1].Percent != 0 {
 		t.Errorf("traffic alone moved, and the shares are %v", v.Shares)
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -12,13 +13,13 @@ import (
 func TestATagThatMovesReachesTheViewThoughNoInstanceChanges(t *testing.T) {
 	p := newPlane(2, "a")
 	p.enter(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host})
-	route := func(tag string) view.Route {
-		splits := []view.Split{
+	route := func(tag string) routetable.Route {
+		splits := []routetable.Split{
 			{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}},
 			{Revision: "new", Group: "new", Allowed: []string{"new"}},
 		}
 		splits[1].Tag = tag
-		return view.Route{Service: "s", Splits: splits}
+		return routetable.Route{Service: "s", Splits: splits}
 	}
 	publish := func() *view.Service {
 		t.Helper()

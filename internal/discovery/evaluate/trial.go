@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,7 +19,7 @@ type Past struct {
 	Members []PastMember
 	InForce eligibility.Contract // at To
 	Earlier []Earlier            // in force before it, in order
-	Guard   view.GuardPolicy
+	Guard   assemble.GuardPolicy
 	// From is the tick from which a trial's contract is in force; before it
 	// the one in force is. To is the last tick.
 	From, To int64
@@ -134,16 +136,16 @@ func (t *trial) enforce(n int64) {
 
 // route has a group for each revision that there was: who is gone or leaves is
 // not counted, so that revisions which got no traffic any more trip nothing.
-func (t *trial) route() view.Route {
-	r := view.Route{Service: t.Service}
+func (t *trial) route() routetable.Route {
+	r := routetable.Route{Service: t.Service}
 	seen := map[string]bool{} // :: revision → has a group
 	for _, m := range t.Members {
 		if name := m.Row.Revision; !seen[name] {
 			seen[name] = true
-			r.Splits = append(r.Splits, view.Split{Revision: name, Group: name, Allowed: []string{name}})
+			r.Splits = append(r.Splits, routetable.Split{Revision: name, Group: name, Allowed: []string{name}})
 		}
 	}
-	slices.SortFunc(r.Splits, func(a, b view.Split) int { return cmp.Compare(a.Revision, b.Revision) })
+	slices.SortFunc(r.Splits, func(a, b routetable.Split) int { return cmp.Compare(a.Revision, b.Revision) })
 	return r
 }
 

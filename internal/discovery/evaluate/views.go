@@ -5,8 +5,10 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -20,7 +22,7 @@ type Published struct {
 	// Rest says that a part of the change was left for later: call again with
 	// all within a second.
 	Rest bool
-	view.Assembly
+	assemble.Assembly
 }
 
 // Publish brings a service's view up to date: all of it, or only what takes
@@ -176,7 +178,7 @@ func (s *service) ended(id string) bool {
 }
 
 func (s *service) routes(revision string) bool {
-	return slices.ContainsFunc(s.route.Splits, func(p view.Split) bool { return slices.Contains(p.Allowed, revision) })
+	return slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, revision) })
 }
 
 // service is a service's instances, and what is made of them. Members stand
@@ -185,18 +187,18 @@ type service struct {
 	name      string
 	terms     *eligibility.Terms
 	profiled  int64 // the tick from which its profile is what it is
-	assembler view.Assembler
-	route     view.Route
+	assembler assemble.Assembler
+	route     routetable.Route
 	routed    bool     // the route was set: it is the plane's word
 	callers   []string // that its policy allows; none is everyone
 	anyZone   bool     // its policy has callers pick from any zone
 	tags      []view.Tag
 	shares    []view.Share
-	instances []*instance   // by identity, once gathered
-	members   []view.Member // likewise
-	moved     bool          // instances came or left, or all are read otherwise
-	rerouted  bool          // the route is another
-	stale     []*instance   // whose members must be made again
+	instances []*instance       // by identity, once gathered
+	members   []assemble.Member // likewise
+	moved     bool              // instances came or left, or all are read otherwise
+	rerouted  bool              // the route is another
+	stale     []*instance       // whose members must be made again
 	published *view.Service
 	waiting   map[string]bool // :: instance → it leaves by plan, and its removal waits
 
@@ -213,7 +215,7 @@ func (s *service) mark(x *instance) {
 
 // assemble makes the view of the service as it stands: by what changed, where
 // that is enough.
-func (s *service) assemble() view.Assembly {
+func (s *service) assemble() assemble.Assembly {
 	whole := s.moved || s.rerouted
 	changed := s.gather()
 	if !whole {
@@ -245,8 +247,8 @@ func (s *service) gather() (changed []int32) {
 	return changed
 }
 
-func (s *service) member(x *instance) view.Member {
-	return view.Member{
+func (s *service) member(x *instance) assemble.Member {
+	return assemble.Member{
 		Endpoint: view.Endpoint{
 			ID: x.row.ID, Revision: x.row.Revision, Address: x.row.Address, Zone: x.row.Zone,
 			Weight: int(x.state.Weight), Verdict: verdicts[x.state.Verdict],
@@ -313,7 +315,7 @@ func (e *Evaluator) standing(s *service, x *instance) Standing {
 }
 
 // Guarded are the places of a service whose guard has tripped.
-func (e *Evaluator) Guarded(name string) []view.Guarded {
+func (e *Evaluator) Guarded(name string) []assemble.Guarded {
 	if s := e.services[name]; s != nil {
 		return s.assembler.Guarded()
 	}
@@ -322,7 +324,7 @@ func (e *Evaluator) Guarded(name string) []view.Guarded {
 
 // Decide takes a person's decision about a trip that waits for one. False:
 // there is no such trip.
-func (e *Evaluator) Decide(name, group, zone string, d view.Decision) bool {
+func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	s := e.services[name]
 	if s == nil || !s.assembler.Decide(group, zone, d) {
 		return false
@@ -332,7 +334,7 @@ func (e *Evaluator) Decide(name, group, zone string, d view.Decision) bool {
 }
 
 // Restore has a service's guard remember a trip of before.
-func (e *Evaluator) Restore(name string, g view.Guarded) { e.service(name).assembler.Restore(g) }
+func (e *Evaluator) Restore(name string, g assemble.Guarded) { e.service(name).assembler.Restore(g) }
 
 // Counts of a service's instances by verdict: :: verdict → instances.
 func (e *Evaluator) Counts(name string) map[view.Verdict]int {

@@ -63,7 +63,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (view.Change, error) 
 	}
 	c := view.Change{
 		Service: p.GetService(), Epoch: e, To: view.Version{Region: region, Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.GetCounter()},
-		Deleted: p.GetDeleted(), Empty: p.GetEmpty(), Gone: list(p.GetGone()), SameMarks: p.GetSameMarks(),
+		Deleted: p.GetDeleted(), Empty: p.GetEmpty(), Gone: List(p.GetGone()), SameMarks: p.GetSameMarks(),
 		Nature: view.Nature(p.GetNature()), Shed: p.GetShed(), Callers: p.GetAllowedCallers(), AnyZone: p.GetAnyZone(),
 		GuardFloor: view.GuardFloor(p.GetGuardFloor()),
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -54,17 +55,17 @@ func HeldProto(v view.Version, digest string) *pb.Held {
 }
 
 // RouteProto makes the wire form. Numbers beyond 32 bits are cut to the nearest that fits.
-func RouteProto(r view.Route) *pb.Route {
+func RouteProto(r routetable.Route) *pb.Route {
 	p := &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
 	}
 	for _, s := range r.Revoked {
-		p.Revoked = append(p.Revoked, &pb.SlotRange{Revision: s.Revision, Start: narrow(s.Start), End: narrow(s.End)})
+		p.Revoked = append(p.Revoked, &pb.SlotRange{Revision: s.Revision, Start: Int32(s.Start), End: Int32(s.End)})
 	}
 	for _, s := range r.Splits {
 		p.Splits = append(p.Splits, &pb.Split{
-			Revision: s.Revision, Percent: narrow(s.Percent), Group: s.Group,
+			Revision: s.Revision, Percent: Int32(s.Percent), Group: s.Group,
 			Allowed: s.Allowed, Minted: s.Minted, Tag: s.Tag, Hold: s.Hold,
 		})
 	}
@@ -73,42 +74,42 @@ func RouteProto(r view.Route) *pb.Route {
 
 // Route reads the wire form. It shares no memory that the caller may change
 // later, as long as the message itself is left alone.
-func Route(p *pb.Route) view.Route {
-	r := view.Route{
+func Route(p *pb.Route) routetable.Route {
+	r := routetable.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
-		Hosts: list(p.GetHosts()), Limits: limits(p.GetLimits()),
+		Hosts: List(p.GetHosts()), Limits: limits(p.GetLimits()),
 	}
 	for _, s := range p.GetRevoked() {
-		r.Revoked = append(r.Revoked, view.SlotRange{Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd())})
+		r.Revoked = append(r.Revoked, routetable.SlotRange{Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd())})
 	}
 	for _, s := range p.GetSplits() {
-		r.Splits = append(r.Splits, view.Split{
+		r.Splits = append(r.Splits, routetable.Split{
 			Revision: s.GetRevision(), Percent: int(s.GetPercent()), Group: s.GetGroup(),
-			Allowed: list(s.GetAllowed()), Minted: list(s.GetMinted()), Tag: s.GetTag(), Hold: s.GetHold(),
+			Allowed: List(s.GetAllowed()), Minted: List(s.GetMinted()), Tag: s.GetTag(), Hold: s.GetHold(),
 		})
 	}
 	return r
 }
 
-func limitsProto(l view.Limits) *pb.Limits {
-	if l == (view.Limits{}) {
+func limitsProto(l routetable.Limits) *pb.Limits {
+	if l == (routetable.Limits{}) {
 		return nil
 	}
 	return &pb.Limits{
-		MaxWaiting: narrow(l.MaxWaiting), FirstByte: durationProto(l.FirstByte),
-		Drain: durationProto(l.Drain), Idempotent: l.Idempotent,
+		MaxWaiting: Int32(l.MaxWaiting), FirstByte: DurationProto(l.FirstByte),
+		Drain: DurationProto(l.Drain), Idempotent: l.Idempotent,
 	}
 }
 
-func limits(p *pb.Limits) view.Limits {
-	return view.Limits{
+func limits(p *pb.Limits) routetable.Limits {
+	return routetable.Limits{
 		MaxWaiting: int(p.GetMaxWaiting()), FirstByte: p.GetFirstByte().AsDuration(),
 		Drain: p.GetDrain().AsDuration(), Idempotent: p.GetIdempotent(),
 	}
 }
 
 // DeltaProto makes the wire form.
-func DeltaProto(d view.Delta) *pb.RouteDelta {
+func DeltaProto(d routetable.Delta) *pb.RouteDelta {
 	p := &pb.RouteDelta{
 		Base: VersionProto(d.Base), To: VersionProto(d.To), Epoch: EpochProto(d.Epoch),
 		Dropped: d.Dropped, Digest: d.Digest.String(),
@@ -121,31 +122,31 @@ func DeltaProto(d view.Delta) *pb.RouteDelta {
 }
 
 // Delta reads the wire form. The error names the digest when it cannot be read.
-func Delta(p *pb.RouteDelta) (view.Delta, error) {
-	d := view.Delta{
+func Delta(p *pb.RouteDelta) (routetable.Delta, error) {
+	d := routetable.Delta{
 		Base: Version(p.GetBase()), To: Version(p.GetTo()), Epoch: Epoch(p.GetEpoch()),
-		Dropped: list(p.GetDropped()),
+		Dropped: List(p.GetDropped()),
 	}
 	for _, r := range p.GetChanged() {
 		d.Changed = append(d.Changed, Route(r))
 	}
 	var err error
 	if d.Digest, err = view.ParseDigest(p.GetDigest()); err != nil {
-		return view.Delta{}, fmt.Errorf("cannot read a delta to %s: %w", d.To, err)
+		return routetable.Delta{}, fmt.Errorf("cannot read a delta to %s: %w", d.To, err)
 	}
 	return d, nil
 }
 
-func durationProto(d time.Duration) *durationpb.Duration {
+func DurationProto(d time.Duration) *durationpb.Duration {
 	if d == 0 {
 		return nil
 	}
 	return durationpb.New(d)
 }
 
-func narrow(n int) int32 { return int32(max(math.MinInt32, min(math.MaxInt32, n))) }
+func Int32(n int) int32 { return int32(max(math.MinInt32, min(math.MaxInt32, n))) }
 
-func list(s []string) []string {
+func List(s []string) []string {
 	if len(s) == 0 {
 		return nil
 	}

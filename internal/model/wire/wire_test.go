@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -40,20 +40,20 @@ func durations() *rapid.Generator[time.Duration] {
 	return rapid.Map(rapid.Int64Range(0, int64(1000*time.Hour)), func(n int64) time.Duration { return time.Duration(n) })
 }
 
-func routes() *rapid.Generator[view.Route] {
-	return rapid.Custom(func(t *rapid.T) view.Route {
-		r := view.Route{
+func routes() *rapid.Generator[routetable.Route] {
+	return rapid.Custom(func(t *rapid.T) routetable.Route {
+		r := routetable.Route{
 			Service:  rapid.StringMatching(`[a-z]{1,8}`).Draw(t, "service"),
 			Sequence: rapid.Uint64().Draw(t, "sequence"),
 			Deleted:  rapid.Bool().Draw(t, "deleted"),
 			Hosts:    names(3).Draw(t, "hosts"),
-			Limits: view.Limits{
+			Limits: routetable.Limits{
 				MaxWaiting: rapid.IntRange(0, 1<<30).Draw(t, "waiting"), FirstByte: durations().Draw(t, "first"),
 				Drain: durations().Draw(t, "drain"), Idempotent: rapid.Bool().Draw(t, "idempotent"),
 			},
 		}
 		for range rapid.IntRange(0, 3).Draw(t, "splits") {
-			r.Splits = append(r.Splits, view.Split{
+			r.Splits = append(r.Splits, routetable.Split{
 				Revision: rapid.String().Draw(t, "revision"), Percent: rapid.IntRange(-5, 105).Draw(t, "percent"),
 				Group: rapid.String().Draw(t, "group"), Allowed: names(2).Draw(t, "allowed"), Minted: names(2).Draw(t, "minted"),
 				Tag: rapid.String().Draw(t, "tag"), Hold: rapid.Bool().Draw(t, "hold"),
@@ -74,7 +74,7 @@ func versions() *rapid.Generator[view.Version] {
 
 func TestADeltaComesBackAsItWent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := view.Delta{
+		d := routetable.Delta{
 			Base: versions().Draw(t, "base"), To: versions().Draw(t, "to"),
 			Epoch:   view.Epoch{Incarnation: rapid.String().Draw(t, "i"), Number: rapid.Uint64().Draw(t, "n"), Nonce: rapid.String().Draw(t, "nonce")},
 			Dropped: names(3).Draw(t, "dropped"),
@@ -141,28 +141,10 @@ func TestARouteKeepsItsDigestOverTheWire(t *testing.T) {
 			r.Splits[0].Allowed = []string{} // empty and absent are one
 		}
 		got := wire.Route(over(t, wire.RouteProto(r), new(pb.Route)))
-		if view.DigestOf(got) != view.DigestOf(r) {
+		if routetable.DigestOf(got) != routetable.DigestOf(r) {
 			t.Fatalf("digest of %+v differs from that of %+v", got, r)
 		}
 	})
-}
-
-func TestATemplateComesBackAsItWent(t *testing.T) {
-	for name, tmpl := range map[string]service.Template{
-		"zero": {},
-		"all": {
-			Command: []string{"serve", "$(PORT)"}, Artifact: "sha256:ab", Env: map[string]string{"A": "b"}, Dir: "/srv",
-			ReadyPath: "/ready", User: "www", Concurrency: 7, RequestTimeout: time.Minute, Drain: 3 * time.Second,
-			ReadyTimeout: 1500 * time.Millisecond, Group: "g", Handover: "exclusive", Idempotent: true,
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			got := wire.Template(over(t, wire.TemplateProto(tmpl), new(pb.Template)))
-			if diff := cmp.Diff(tmpl, got); diff != "" {
-				t.Errorf("template changed on its way:\n%s", diff)
-			}
-		})
-	}
 }
 
 func TestADigestThatCannotBeReadIsNamed(t *testing.T) {
@@ -174,9 +156,9 @@ func TestADigestThatCannotBeReadIsNamed(t *testing.T) {
 
 // FuzzDelta gives the reader whatever a peer may send.
 func FuzzDelta(f *testing.F) {
-	seed, err := proto.Marshal(wire.DeltaProto(view.Delta{
+	seed, err := proto.Marshal(wire.DeltaProto(routetable.Delta{
 		To: view.Version{Incarnation: "i", Epoch: 1, Counter: 2}, Epoch: view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"},
-		Changed: []view.Route{{Service: "a", Splits: []view.Split{{Revision: "a-00001", Percent: 100, Allowed: []string{"a-00001"}}}}},
+		Changed: []routetable.Route{{Service: "a", Splits: []routetable.Split{{Revision: "a-00001", Percent: 100, Allowed: []string{"a-00001"}}}}},
 	}))
 	if err != nil {
 		f.Fatal(err)

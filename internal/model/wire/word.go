@@ -2,12 +2,12 @@ package wire
 
 import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // WordProto makes the wire form; the zero word is absent.
-func WordProto(w service.Word) *pb.WorkloadWord {
-	if w.Equal(service.Word{}) {
+func WordProto(w workload.Word) *pb.WorkloadWord {
+	if w.Equal(workload.Word{}) {
 		return nil
 	}
 	p := &pb.WorkloadWord{Unready: w.Unready, Draining: w.Draining}
@@ -19,10 +19,10 @@ func WordProto(w service.Word) *pb.WorkloadWord {
 
 // Word reads the wire form; absent is the zero word. What cannot be said is
 // left out.
-func Word(p *pb.WorkloadWord) service.Word {
-	w := service.Word{Unready: p.GetUnready(), Draining: p.GetDraining()}
+func Word(p *pb.WorkloadWord) workload.Word {
+	w := workload.Word{Unready: p.GetUnready(), Draining: p.GetDraining()}
 	for _, d := range p.GetDependencies() {
-		w.Dependencies = append(w.Dependencies, service.DependencyWord{Name: d.GetName(), Degraded: int(min(d.GetDegraded(), 1<<20)), Detail: d.GetDetail()})
+		w.Dependencies = append(w.Dependencies, workload.DependencyWord{Name: d.GetName(), Degraded: int(min(d.GetDegraded(), 1<<20)), Detail: d.GetDetail()})
 	}
 	if w.Check() != nil {
 		w.Dependencies = nil

@@ -14,6 +14,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -87,7 +88,7 @@ func (a *API) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.Li
 	if err != nil {
 		return nil, err
 	}
-	heard := map[string]service.GatewayState{} // :: gateway name → as last heard
+	heard := map[string]routing.GatewayState{} // :: gateway name → as last heard
 	for _, s := range a.Gateways.States() {
 		heard[s.Name] = s
 	}
@@ -96,7 +97,7 @@ func (a *API) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.Li
 	for _, g := range known {
 		s, ok := heard[g.Name]
 		if !ok {
-			s = service.GatewayState{Name: g.Name, Public: g.Public, Poll: g.Poll, Serves: g.Serves, Keeps: g.Keeps}
+			s = routing.GatewayState{Name: g.Name, Public: g.Public, Poll: g.Poll, Serves: g.Serves, Keeps: g.Keeps}
 		}
 		status, v := gatewayTo(s), subscribers[g.Name]
 		status.Views, status.ViewsBehind, status.ViewsConnected, status.ViewsMissing = int32(v.Views), int32(v.Behind), v.Connected, v.Missing
@@ -105,7 +106,7 @@ func (a *API) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.Li
 	return connect.NewResponse(out), nil
 }
 
-func gatewayTo(s service.GatewayState) *fairleadv1.GatewayStatus {
+func gatewayTo(s routing.GatewayState) *fairleadv1.GatewayStatus {
 	out := &fairleadv1.GatewayStatus{
 		Name: s.Name, Connected: s.Connected, Serves: s.Serves.String(), Keeps: s.Keeps.String(),
 		Silent: durationpb.New(s.Silent), PublicAddress: s.Public, PollAddress: s.Poll, KeepError: s.KeepError,

@@ -12,6 +12,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -132,13 +134,13 @@ func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
 		w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
-		w.gateways = []service.GatewayState{{Name: "gw-b", Connected: true, Public: "0.0.0.0:8080", Refused: map[string]string{"hello": "bad"}}}
+		w.gateways = []routing.GatewayState{{Name: "gw-b", Connected: true, Public: "0.0.0.0:8080", Refused: map[string]string{"hello": "bad"}}}
 		g, err := w.admin.ListGateways(w.ctx, connect.NewRequest(&fairleadv1.ListGatewaysRequest{}))
 		if err != nil || len(g.Msg.Gateways) != 2 || g.Msg.Gateways[0].Connected || !g.Msg.Gateways[1].Connected || g.Msg.Gateways[1].Refused[0] != "hello: bad" {
 			t.Errorf("got %v, %v", g, err)
 		}
-		w.put(service.KindHost, "h1", service.Host{Name: "h1", Zone: "a"})
-		w.hosts = []service.HostState{{Host: service.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []service.Instance{{State: service.InstanceLive}, {State: service.InstanceExited}}}}
+		w.put(service.KindHost, "h1", workload.Host{Name: "h1", Zone: "a"})
+		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []workload.Instance{{State: workload.InstanceLive}, {State: workload.InstanceExited}}}}
 		h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
 		if err != nil || len(h.Msg.Hosts) != 1 || h.Msg.Hosts[0].Instances != 1 || h.Msg.Hosts[0].Zone != "a" {
 			t.Errorf("got %v, %v", h, err)
@@ -153,7 +155,7 @@ func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
 		if _, err := w.admin.RetireHost(w.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: "h1"})); err != nil || w.retired[1] != "host h1" {
 			t.Errorf("got %v", err)
 		}
-		w.put(service.KindHost, "h1", service.Host{Name: "h1", Zone: "a", Retired: true})
+		w.put(service.KindHost, "h1", workload.Host{Name: "h1", Zone: "a", Retired: true})
 		if h, err = w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{})); err != nil || len(h.Msg.Hosts) != 0 {
 			t.Errorf("one that was retired is listed: %v, %v", h, err)
 		}
@@ -179,9 +181,9 @@ func (w *world) drains(before *fairleadv1.HostStatus) {
 		t.Errorf("where nothing else can take what runs there: %v, %v", d, err)
 	}
 	w.mu.Lock()
-	w.hosts = append(w.hosts, service.HostState{Host: service.Host{Name: "h2", Zone: "b"}, Connected: true, Free: 5 << 30})
+	w.hosts = append(w.hosts, workload.HostState{Host: workload.Host{Name: "h2", Zone: "b"}, Connected: true, Free: 5 << 30})
 	w.mu.Unlock()
-	w.put(service.KindHost, "h2", service.Host{Name: "h2", Zone: "b"})
+	w.put(service.KindHost, "h2", workload.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
 	if err != nil || h.Msg.Hosts[0].State != "draining" || !strings.Contains(h.Msg.Hosts[0].Detail, "moves") || h.Msg.Hosts[1].FreeBytes != 5<<30 {
 		t.Errorf("while it drains: %v, %v", h, err)
@@ -200,5 +202,5 @@ func (w *world) drains(before *fairleadv1.HostStatus) {
 
 // retire notes that a host is no member any more.
 func (w *world) retire(name string) {
-	w.put(service.KindHost, name, service.Host{Name: name, Retired: true})
+	w.put(service.KindHost, name, workload.Host{Name: name, Retired: true})
 }

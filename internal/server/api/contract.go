@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -25,7 +24,7 @@ func (a *API) GetContract(ctx context.Context, req *connect.Request[fairleadv1.G
 	if err := a.known(ctx, name); err != nil {
 		return nil, err
 	}
-	c, _, declared, err := get[eligibility.Contract](ctx, a.Store, service.KindContract, name)
+	c, _, declared, err := get[eligibility.Contract](ctx, a.Store, engine.KindContract, name)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +59,7 @@ func (a *API) SetContract(ctx context.Context, req *connect.Request[fairleadv1.S
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode a contract: %w", err)
 	}
-	was, stands, declared, err := get[eligibility.Contract](ctx, a.Store, service.KindContract, name)
+	was, stands, declared, err := get[eligibility.Contract](ctx, a.Store, engine.KindContract, name)
 	damaged := errcode.CodeOf(err) == errcode.NeedsOperator // it is replaced
 	if err != nil && !damaged {
 		return nil, err
@@ -75,7 +74,7 @@ func (a *API) SetContract(ctx context.Context, req *connect.Request[fairleadv1.S
 	err = a.apply(ctx, store.Apply{
 		ID:     a.NewID(),
 		Checks: []store.Check{alive},
-		Writes: []store.Write{{Key: store.Key{Kind: service.KindContract, Name: name}, Expect: stands, Any: damaged, Body: body}, change},
+		Writes: []store.Write{{Key: store.Key{Kind: engine.KindContract, Name: name}, Expect: stands, Any: damaged, Body: body}, change},
 	})
 	if err != nil {
 		return nil, err
@@ -89,7 +88,7 @@ func (a *API) SetContract(ctx context.Context, req *connect.Request[fairleadv1.S
 
 // fits refuses a contract that demands a signal which the service cannot supply.
 func (a *API) fits(ctx context.Context, name string, said bool, c *eligibility.Contract) error {
-	_, _, external, err := get[engine.External](ctx, a.Store, service.KindExternal, name)
+	_, _, external, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
 	if err != nil || !external {
 		return err
 	}

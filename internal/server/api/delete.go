@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -130,7 +131,7 @@ func (a *API) forget(ctx context.Context, s *service.Snapshot, rev service.Doc[s
 	if author == "" {
 		author = "somebody"
 	}
-	line, err := json.Marshal(service.Event{
+	line, err := json.Marshal(event.Event{
 		Service: s.Service, At: a.Now(), Generation: s.Desired.Value.Generation, Revision: rev.Value.Name,
 		Kind: "desired", Text: fmt.Sprintf("the record of %s deleted by %s", rev.Value.Name, author),
 	})
@@ -146,7 +147,7 @@ func (a *API) forget(ctx context.Context, s *service.Snapshot, rev service.Doc[s
 		},
 		Writes: []store.Write{
 			{Key: store.Key{Kind: service.KindRevision, Name: rev.Value.Name}, Expect: rev.Version, Delete: true},
-			{Key: store.Key{Kind: service.KindEvent, Name: s.Service + "." + a.NewID()}, Body: line},
+			{Key: store.Key{Kind: event.KindEvent, Name: s.Service + "." + a.NewID()}, Body: line},
 		},
 	})
 }

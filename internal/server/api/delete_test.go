@@ -9,8 +9,9 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 func (w *world) delete(name string) (int32, error) {
@@ -28,7 +29,7 @@ func (w *world) deleteRevision(name string) error {
 
 func TestAServiceThatOnlyAGatewayRemembersIsGivenATombstone(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.gateways = []service.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Refused: map[string]string{"lost": view.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
+		w.gateways = []routing.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Refused: map[string]string{"lost": routetable.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
 		_, err := w.delete("bad")
 		is(t, err, errcode.NotFound, "there is no service")
 		_, err = w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "lost"}))
@@ -71,8 +72,8 @@ func TestARevisionThatSomethingRefersToIsNotDeletedAndItIsSaidWhy(t *testing.T) 
 		}},
 		"a gateway": {why: "gateway gw may still route to it", edit: func(w *world, _ *service.Catalog, _ *service.Revision) {
 			w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
-			route := func(revision string) view.Route {
-				return view.Route{Service: "hello", Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+			route := func(revision string) routetable.Route {
+				return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 			}
 			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: route("hello-00002"), Earlier: []service.PublishedPlan{{Sequence: 1, Plan: route("hello-00001")}}})
 		}},

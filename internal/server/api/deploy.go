@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -19,7 +20,7 @@ import (
 // Deploy writes the next generation, bound to the one that the caller read.
 func (a *API) Deploy(ctx context.Context, req *connect.Request[fairleadv1.DeployRequest]) (*connect.Response[fairleadv1.DeployResponse], error) {
 	m := req.Msg
-	if err := service.CheckServiceName(m.GetService()); err != nil {
+	if err := naming.CheckServiceName(m.GetService()); err != nil {
 		return nil, err
 	}
 	// From looking at the artifact to naming it, it is not collected.
@@ -33,7 +34,7 @@ func (a *API) Deploy(ctx context.Context, req *connect.Request[fairleadv1.Deploy
 	if err != nil {
 		return nil, err
 	}
-	resp.Url = a.url(service.LocalHost(m.GetService()))
+	resp.Url = a.url(naming.LocalHost(m.GetService()))
 	return connect.NewResponse(resp), nil
 }
 

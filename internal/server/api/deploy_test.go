@@ -13,6 +13,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
@@ -261,11 +263,11 @@ func TestADeploySaysAtOnceThatNoHostOrGatewayIsThere(t *testing.T) {
 	if got := deploy("1", 0); !strings.Contains(got, "no host is known") || !strings.Contains(got, "no gateway is known") || !strings.Contains(got, "token create --role host") {
 		t.Errorf("where nobody joined: %q", got)
 	}
-	w.put(service.KindHost, "h1", service.Host{Name: "h1"})
-	w.put(service.KindHost, "h2", service.Host{Name: "h2"})
+	w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
+	w.put(service.KindHost, "h2", workload.Host{Name: "h2"})
 	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
-	w.hosts = []service.HostState{{Host: service.Host{Name: "h1"}, Silent: 40 * time.Second}}
-	w.gateways = []service.GatewayState{{Name: "gw-a", Connected: true}}
+	w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, Silent: 40 * time.Second}}
+	w.gateways = []routing.GatewayState{{Name: "gw-a", Connected: true}}
 	want := "no host is connected, so nothing can be started until one is: h1 was last heard 40s ago, h2 was not heard since control started"
 	if got := deploy("2", 1); got != want {
 		t.Errorf("told %q, not %q", got, want)

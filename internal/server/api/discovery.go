@@ -42,12 +42,12 @@ type Views interface {
 	Published(service string) view.Version
 	// Newest is a service's newest view, and since when it is; nil is none.
 	Newest(service string) (v *view.Service, age time.Duration)
-	Holders(service string) []service.ViewHolder
-	Subscribers() []service.Subscriber
+	Holders(service string) []routing.ViewHolder
+	Subscribers() []routing.Subscriber
 	// MayPick are the callers who may still pick an instance.
 	MayPick(service string, instances []string) routing.Pickers
 	// Holding says who holds a service's view, relays' subscribers included.
-	Holding(ctx context.Context, service string, most int) service.Holding
+	Holding(ctx context.Context, service string, most int) routing.Holding
 	// Refused are how many callers its policy refuses that may still pick by the view
 	// that they held before.
 	Refused(service string) int
@@ -74,8 +74,8 @@ func (a *API) viewHolders(name string) (published string, out []*fairleadv1.View
 }
 
 // subscribers of a role: :: name → what it holds of views.
-func (a *API) subscribers(role identity.Role) map[string]service.Subscriber {
-	out := map[string]service.Subscriber{}
+func (a *API) subscribers(role identity.Role) map[string]routing.Subscriber {
+	out := map[string]routing.Subscriber{}
 	if a.Views == nil {
 		return out
 	}

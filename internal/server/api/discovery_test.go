@@ -14,10 +14,12 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -81,7 +83,7 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 			observing: true,
 			standings: []engine.Standing{standingOf("i2", view.Ineligible, eligibility.FailingCallers, 0), standingOf("i1", view.Degraded, eligibility.FailingSome, 400)},
 			guards: []engine.GuardState{{
-				Guarded: view.Guarded{ZoneMark: view.ZoneMark{Group: "hello-00001", Zone: "a", Counted: 4, In: 1}, Served: 3}, Mode: view.HoldForPerson, Since: time.Unix(9, 0),
+				Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: "hello-00001", Zone: "a", Counted: 4, In: 1}, Served: 3}, Mode: assemble.HoldForPerson, Since: time.Unix(9, 0),
 			}},
 		}
 		w.seeing(b)
@@ -179,9 +181,9 @@ func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *t
 
 func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, guards: []engine.GuardState{{Guarded: view.Guarded{ZoneMark: view.ZoneMark{Group: "g", Zone: "a"}, Decision: view.Accepted}, By: "ann"}}}
+		b := &believed{observing: true, guards: []engine.GuardState{{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, By: "ann"}}}
 		client := w.seeing(b)
-		for accept, want := range map[bool]view.Decision{true: view.Accepted, false: view.Declined} {
+		for accept, want := range map[bool]assemble.Decision{true: assemble.Accepted, false: assemble.Declined} {
 			r, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Group: "g", Zone: "a", Accept: accept}))
 			if err != nil {
 				t.Fatal(err)
@@ -260,9 +262,9 @@ func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
 		w.alarms = []string{"callers of zone b fail everywhere", "a person must decide"}
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "a person must decide"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
-		w.hosts = []service.HostState{{Host: service.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []service.Instance{
-			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: service.InstanceLive},
-			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: service.InstanceLive},
+		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []workload.Instance{
+			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive},
+			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive},
 		}}}
 		s := w.status()
 		if want := []string{"disk is nearly full", "callers of zone b fail everywhere"}; !slices.Equal(s.GetAlarms(), want) {
@@ -299,7 +301,7 @@ func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 				r.Rule, r.Quarantined = eligibility.Quarantined, true
 				r.State.Quarantine.Until = 160
 			}
-			w.put(service.KindTransition, fmt.Sprintf("hello.%012d.1", r.Tick), r)
+			w.put(engine.KindTransition, fmt.Sprintf("hello.%012d.1", r.Tick), r)
 		}
 		r, err := client.ListFlaps(w.ctx, connect.NewRequest(&fairleadv1.ListFlapsRequest{Service: "hello"}))
 		if err != nil {

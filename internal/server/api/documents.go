@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -19,7 +20,7 @@ import (
 // one keeps it.
 func Coded(err error) error {
 	var own *errcode.Error
-	var input *service.InputError
+	var input *naming.InputError
 	switch {
 	case err == nil, errors.As(err, &own):
 		return err

@@ -9,9 +9,11 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // explained is the explanation as text.
@@ -47,15 +49,15 @@ func TestAnExplanationIsMadeOfTheRecordsAndOfWhatIsSeen(t *testing.T) {
 		_, err := w.explained("helo")
 		is(t, err, errcode.NotFound, "there is no service")
 		w.twoRevisions()
-		route := view.Route{Service: "hello", Hosts: []string{"hello.localhost"}, Splits: []view.Split{{Revision: "hello-00002", Percent: 100, Group: "hello-00002", Allowed: []string{"hello-00002"}}}}
+		route := routetable.Route{Service: "hello", Hosts: []string{"hello.localhost"}, Splits: []routetable.Split{{Revision: "hello-00002", Percent: 100, Group: "hello-00002", Allowed: []string{"hello-00002"}}}}
 		table := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: route})
 		w.put(service.KindGateway, "gw-1", service.Gateway{Name: "gw-1"})
 		w.put(service.KindGateway, "gw-2", service.Gateway{Name: "gw-2"})
 		g := w.served("gw-1", table)
 		g.Keeps = g.Serves
-		w.gateways = []service.GatewayState{g}
-		w.hosts = []service.HostState{{Host: service.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []service.Instance{
-			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: service.InstanceLive, Pid: 42},
+		w.gateways = []routing.GatewayState{g}
+		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []workload.Instance{
+			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: workload.InstanceLive, Pid: 42},
 		}}}
 		w.explains("hello",
 			"desired: generation 2, by ann", "catalog: generation 2 is applied; hello-00002 serves all traffic",
@@ -75,7 +77,7 @@ func TestWhatCannotBeReadOrOnlyAGatewayRemembersIsExplainedAllTheSame(t *testing
 			t.Fatal(err)
 		}
 		w.explains("hello", "it needs an operator", "catalog: catalog hello (version")
-		w.gateways = []service.GatewayState{{Name: "gw", Silent: time.Second, Orphaned: []string{"lost"}, Refused: map[string]string{"lost": view.ReasonOrphaned + "absent"}}}
+		w.gateways = []routing.GatewayState{{Name: "gw", Silent: time.Second, Orphaned: []string{"lost"}, Refused: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
 		w.explains("lost", "this store does not know it, and gateway gw serves it", "fairlead delete lost")
 	})

@@ -13,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -25,7 +26,7 @@ const mostEndpoints = 1000
 // back. Endpoints that were declared before keep their identities.
 func (a *API) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.SetExternalRequest]) (*connect.Response[fairleadv1.SetExternalResponse], error) {
 	name := req.Msg.GetService()
-	if err := service.CheckServiceName(name); err != nil {
+	if err := naming.CheckServiceName(name); err != nil {
 		return nil, err
 	}
 	if _, _, deployed, err := get[service.Desired](ctx, a.Store, service.KindDesired, name); err != nil || deployed {
@@ -37,8 +38,8 @@ func (a *API) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.S
 	if n := len(req.Msg.GetEndpoints()); n > mostEndpoints {
 		return nil, errcode.New(errcode.Invalid, "", "%d endpoints are too many: at most %d", n, mostEndpoints)
 	}
-	key := store.Key{Kind: service.KindExternal, Name: name}
-	was, version, found, err := get[engine.External](ctx, a.Store, service.KindExternal, name)
+	key := store.Key{Kind: engine.KindExternal, Name: name}
+	was, version, found, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +83,7 @@ func (a *API) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.S
 
 // ListExternals returns what is declared, by name.
 func (a *API) ListExternals(ctx context.Context, _ *connect.Request[fairleadv1.ListExternalsRequest]) (*connect.Response[fairleadv1.ListExternalsResponse], error) {
-	all, _, err := list[engine.External](ctx, a.Store, service.KindExternal, nil)
+	all, _, err := list[engine.External](ctx, a.Store, engine.KindExternal, nil)
 	if err != nil {
 		return nil, err
 	}

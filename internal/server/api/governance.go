@@ -11,6 +11,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -23,12 +25,12 @@ func (a *API) GetPolicy(ctx context.Context, req *connect.Request[fairleadv1.Get
 	if err := a.known(ctx, name); err != nil {
 		return nil, err
 	}
-	p, _, declared, err := get[service.Policy](ctx, a.Store, service.KindGovernance, name)
+	p, _, declared, err := get[policy.Policy](ctx, a.Store, engine.KindGovernance, name)
 	if err != nil {
 		return nil, err
 	}
 	if !declared {
-		p = service.DefaultPolicy()
+		p = policy.DefaultPolicy()
 	}
 	out, err := policyTo(p)
 	if err != nil {
@@ -58,13 +60,13 @@ func (a *API) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.Set
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode a policy: %w", err)
 	}
-	was, stands, declared, err := get[service.Policy](ctx, a.Store, service.KindGovernance, name)
+	was, stands, declared, err := get[policy.Policy](ctx, a.Store, engine.KindGovernance, name)
 	damaged := errcode.CodeOf(err) == errcode.NeedsOperator // it is replaced
 	if err != nil && !damaged {
 		return nil, err
 	}
 	if !declared {
-		was = service.DefaultPolicy()
+		was = policy.DefaultPolicy()
 	}
 	change, err := a.policyWrite(ctx, name, "policy", was, p)
 	if err != nil {
@@ -73,7 +75,7 @@ func (a *API) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.Set
 	err = a.apply(ctx, store.Apply{
 		ID:     a.NewID(),
 		Checks: []store.Check{alive},
-		Writes: []store.Write{{Key: store.Key{Kind: service.KindGovernance, Name: name}, Expect: stands, Any: damaged, Body: body}, change},
+		Writes: []store.Write{{Key: store.Key{Kind: engine.KindGovernance, Name: name}, Expect: stands, Any: damaged, Body: body}, change},
 	})
 	if err != nil {
 		return nil, err
@@ -102,8 +104,8 @@ func (a *API) governable(ctx context.Context, name string) (store.Check, error) 
 // same JSON.
 
 // policyOf is the default with what the message says.
-func policyOf(m *fairleadv1.ServicePolicy) (service.Policy, error) {
-	p := service.DefaultPolicy()
+func policyOf(m *fairleadv1.ServicePolicy) (policy.Policy, error) {
+	p := policy.DefaultPolicy()
 	text, err := protojson.MarshalOptions{EmitUnpopulated: false}.Marshal(m)
 	if err != nil {
 		return p, err
@@ -111,7 +113,7 @@ func policyOf(m *fairleadv1.ServicePolicy) (service.Policy, error) {
 	return p, json.Unmarshal(text, &p)
 }
 
-func policyTo(p service.Policy) (*fairleadv1.ServicePolicy, error) {
+func policyTo(p policy.Policy) (*fairleadv1.ServicePolicy, error) {
 	text, err := json.Marshal(p)
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode a policy: %w", err)

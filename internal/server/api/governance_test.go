@@ -10,7 +10,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -41,7 +42,7 @@ func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryName
 				t.Fatal(err)
 			}
 		}
-		p, _, declared, err := get[service.Policy](w.ctx, w.st, service.KindGovernance, "hello")
+		p, _, declared, err := get[policy.Policy](w.ctx, w.st, engine.KindGovernance, "hello")
 		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
 			t.Errorf("the record is %+v, %v", p, err)
 		}

@@ -6,9 +6,9 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // DecideGuard takes a person's decision about trips that wait for one.
@@ -20,9 +20,9 @@ func (a *API) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.D
 	if a.Discovery == nil {
 		return nil, errcode.New(errcode.Unavailable, "", "nothing is observed here")
 	}
-	d := engine.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: view.Declined, By: principal(ctx)}
+	d := engine.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: assemble.Declined, By: principal(ctx)}
 	if m.GetAccept() {
-		d.Decision = view.Accepted
+		d.Decision = assemble.Accepted
 	}
 	all, err := a.Discovery.Decide(ctx, m.GetService(), d)
 	if err != nil {

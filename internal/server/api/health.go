@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -66,7 +67,7 @@ func (a *API) currentWorld(ctx context.Context) (*service.World, error) {
 	if err != nil {
 		return nil, err
 	}
-	hosts, _, err := list[service.Host](ctx, a.Store, service.KindHost, nil)
+	hosts, _, err := list[workload.Host](ctx, a.Store, service.KindHost, nil)
 	if err != nil {
 		return nil, err
 	}

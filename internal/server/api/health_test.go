@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -49,10 +50,10 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, down, service.ReasonHostUnreachable, 0},
 		"host retired": {func(w *world) {
 			kill(w)
-			w.put(service.KindHost, "h1", service.Host{Name: "h1", Retired: true})
+			w.put(service.KindHost, "h1", workload.Host{Name: "h1", Retired: true})
 		}, down, service.ReasonInstancesNotRunning, 0},
 		"host revoked": {func(w *world) {
-			w.put(service.KindHost, "h1", service.Host{Name: "h1"})
+			w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
 			w.api.Refusals = &identity.Refusals{}
 			if err := w.api.Refusals.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
@@ -63,7 +64,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})
 		}, unknown, service.ReasonRestoring, 0},
 		"one exited": {func(w *world) {
-			w.hosts[0].Instances[0].State = service.InstanceExited
+			w.hosts[0].Instances[0].State = workload.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},
 		"one ineligible": {func(w *world) {
 			w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
@@ -78,7 +79,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 					Name: "hello-00001", Service: "hello", State: service.RevisionServing,
 					Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 				})
-				w.hosts = []service.HostState{runs(true, 0, "a", "b")}
+				w.hosts = []workload.HostState{runs(true, 0, "a", "b")}
 				otherAlerts := len(w.status().GetAlarms())
 				tc.change(w)
 
@@ -115,7 +116,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 
 func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.put(service.KindInstance, "i1", leased("i1", "hello"))
+		w.put(engine.KindInstance, "i1", leased("i1", "hello"))
 		w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
 			standingOf("i1", view.Eligible, eligibility.Serving, view.FullWeight),
 			standingOf("i2", view.Ineligible, eligibility.LeaseEnded, view.FullWeight),

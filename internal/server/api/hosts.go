@@ -10,14 +10,15 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // members are the known hosts, by name.
-func (a *API) members(ctx context.Context) ([]service.Host, error) {
-	known, _, err := list[service.Host](ctx, a.Store, service.KindHost, nil)
-	return slices.DeleteFunc(known, func(h service.Host) bool { return h.Retired }), err
+func (a *API) members(ctx context.Context) ([]workload.Host, error) {
+	known, _, err := list[workload.Host](ctx, a.Store, service.KindHost, nil)
+	return slices.DeleteFunc(known, func(h workload.Host) bool { return h.Retired }), err
 }
 
 // knownHost refuses a name that no host has.
@@ -75,9 +76,9 @@ func (a *API) UndrainHost(ctx context.Context, req *connect.Request[fairleadv1.U
 }
 
 // hostsWorld is what is seen of hosts, and what people want of them.
-func (a *API) hostsWorld(known []service.Host) *service.World {
+func (a *API) hostsWorld(known []workload.Host) *service.World {
 	w := &service.World{
-		Hosts: map[string]service.HostState{}, Instances: map[string][]service.Instance{}, Of: map[string][]service.Instance{},
+		Hosts: map[string]workload.HostState{}, Instances: map[string][]workload.Instance{}, Of: map[string][]workload.Instance{},
 		Draining: map[string]bool{}, Revoked: map[string]bool{}, Gone: map[string]bool{},
 	}
 	retired := map[string]bool{} // :: host name → a person ended its membership
@@ -139,14 +140,14 @@ func gathered(revisions []service.Revision, catalogs map[string]service.Catalog,
 	return out
 }
 
-func hostTo(h service.Host, w *service.World) *fairleadv1.HostStatus {
+func hostTo(h workload.Host, w *service.World) *fairleadv1.HostStatus {
 	s := w.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, Silent: durationpb.New(s.Silent),
 		Detail: w.DrainText(h.Name), FreeBytes: s.Free, Refuses: s.Refuses,
 	}
 	for _, i := range s.Instances {
-		if i.State != service.InstanceExited {
+		if i.State != workload.InstanceExited {
 			out.Instances++
 		}
 	}

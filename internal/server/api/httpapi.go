@@ -19,6 +19,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -30,12 +32,12 @@ import (
 // Hosts tells what runs.
 type Hosts interface {
 	// States is every host since the leader started, with its instances.
-	States() []service.HostState
+	States() []workload.HostState
 }
 
 // Gateways tells who routes by what.
 type Gateways interface {
-	States() []service.GatewayState
+	States() []routing.GatewayState
 }
 
 // Logs tells what instances wrote.

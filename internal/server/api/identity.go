@@ -15,6 +15,8 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -86,7 +88,7 @@ func (a *API) nameIsFree(ctx context.Context, role identity.Role, name string) e
 var memberKinds = map[identity.Role]string{
 	identity.Host:    service.KindHost,
 	identity.Gateway: service.KindGateway,
-	identity.Prober:  service.KindProber,
+	identity.Prober:  engine.KindProber,
 }
 
 func nameInUse(role identity.Role, name string) error {
@@ -159,7 +161,7 @@ func (a *API) IssueService(ctx context.Context, m *fairleadv1.IssueServiceReques
 	if p.ID.Role != identity.Host {
 		return nil, errcode.New(errcode.Forbidden, "", "only a host is given the identity of what it runs")
 	}
-	if err := service.CheckServiceName(m.GetService()); err != nil {
+	if err := naming.CheckServiceName(m.GetService()); err != nil {
 		return nil, err
 	}
 	if err := a.mayHold(ctx, p.ID.Name, m.GetService()); err != nil {

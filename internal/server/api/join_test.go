@@ -10,6 +10,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -38,7 +39,7 @@ func TestAnUnboundTokenCannotTakeTheNameOfAKnownMember(t *testing.T) {
 		if err := w.join(w.keystore(), mint(""), "h2"); err != nil {
 			t.Errorf("a new name: %v", err)
 		}
-		w.put(service.KindHost, "h3", service.Host{Name: "h3", Retired: true})
+		w.put(service.KindHost, "h3", workload.Host{Name: "h3", Retired: true})
 		if err := w.join(w.keystore(), mint(""), "h3"); !errors.Is(err, errcode.Exists) {
 			t.Errorf("the name of a host that was retired: %v", err)
 		}

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -32,7 +31,7 @@ func (a *API) policyWrite(ctx context.Context, name, what string, was, is any) (
 	if err != nil {
 		return store.Write{}, fmt.Errorf("cannot encode a change of policy: %w", err)
 	}
-	return store.Write{Key: store.Key{Kind: service.KindPolicy, Name: name + "." + a.NewID()}, Body: body}, nil
+	return store.Write{Key: store.Key{Kind: engine.KindPolicy, Name: name + "." + a.NewID()}, Body: body}, nil
 }
 
 // fieldChanges says field by field what is different.
@@ -67,7 +66,7 @@ func fieldChanges(was, is any) ([]string, error) {
 // policies are the newest changes of what governs a service, oldest first: of
 // the store, and sealed ones.
 func (a *API) policies(ctx context.Context, name string, limit int) ([]*fairleadv1.PolicyChange, error) {
-	all, _, err := list[engine.Policy](ctx, a.Store, service.KindPolicy, func(n string) bool { return strings.HasPrefix(n, name+".") })
+	all, _, err := list[engine.Policy](ctx, a.Store, engine.KindPolicy, func(n string) bool { return strings.HasPrefix(n, name+".") })
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +75,7 @@ func (a *API) policies(ctx context.Context, name string, limit int) ([]*fairlead
 		_ = engine.NewArchive(a.Bucket).Read(ctx, name, func(docs []engine.Sealed) bool {
 			for _, d := range docs {
 				var p engine.Policy
-				if d.Kind == service.KindPolicy && json.Unmarshal(d.Body, &p) == nil {
+				if d.Kind == engine.KindPolicy && json.Unmarshal(d.Body, &p) == nil {
 					all = append(all, p)
 				}
 			}

@@ -10,7 +10,6 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -54,14 +53,14 @@ func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 				Service: "hello", Instance: fmt.Sprint("i", i), At: at.Add(time.Duration(i) * time.Second), Tick: int64(i), To: eligibility.Eligible, Row: registry.Instance{Handle: uint32(i + 1)},
 			}
 			name := fmt.Sprintf("hello.%012d.%d", r.Tick, r.Row.Handle)
-			w.put(service.KindTransition, name, r)
+			w.put(engine.KindTransition, name, r)
 			if i < 7 {
-				d, err := w.st.Get(w.ctx, store.Key{Kind: service.KindTransition, Name: name})
+				d, err := w.st.Get(w.ctx, store.Key{Kind: engine.KindTransition, Name: name})
 				if err != nil {
 					t.Fatal(err)
 				}
 				docs = append(docs, engine.Sealed{Kind: d.Kind, Name: d.Name, At: r.At, Body: d.Body})
-				w.erase(service.KindTransition, name)
+				w.erase(engine.KindTransition, name)
 			}
 		}
 		if err := engine.NewArchive(w.bucket).Seal(context.Background(), "hello", docs, time.Now()); err != nil {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -53,7 +53,7 @@ func (a *API) tables() map[string]string {
 	return out
 }
 
-func subscriberTo(r service.ViewHolder) *fairleadv1.SubscriberRow {
+func subscriberTo(r routing.ViewHolder) *fairleadv1.SubscriberRow {
 	stands, until := r.Stands()
 	return &fairleadv1.SubscriberRow{
 		Stands: stands, Until: until,
@@ -122,7 +122,7 @@ func (a *API) GetPropagation(ctx context.Context, req *connect.Request[fairleadv
 		})
 	}
 	h := a.Views.Holding(ctx, name, lateNamed)
-	for _, row := range slices.DeleteFunc(h.Rows, func(r service.ViewHolder) bool { return r.Current || r.Refused > 0 }) {
+	for _, row := range slices.DeleteFunc(h.Rows, func(r routing.ViewHolder) bool { return r.Current || r.Refused > 0 }) {
 		out.Behind = append(out.Behind, subscriberTo(row))
 	}
 	window, why := a.Views.Sheds()

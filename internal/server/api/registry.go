@@ -20,9 +20,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -32,7 +33,7 @@ import (
 type Registry interface {
 	Admits(engine.Registration) error
 	Register(ctx context.Context, r engine.Registration) (instance string, err error)
-	Renew(by, instance string, w service.Word) error
+	Renew(by, instance string, w workload.Word) error
 	Deregister(by, instance string) error
 }
 
@@ -65,7 +66,7 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 	m := req.Msg
 	who := identity.PeerFromContext(ctx).ID
 	r := engine.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), By: who.String(), Of: ownService(who)}
-	if err := service.CheckServiceName(r.Service); err != nil {
+	if err := naming.CheckServiceName(r.Service); err != nil {
 		return nil, err
 	}
 	if err := a.checkTarget(who, r.Address); err != nil {

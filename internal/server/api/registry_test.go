@@ -15,9 +15,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -30,8 +30,8 @@ func (l *leases) Register(_ context.Context, r engine.Registration) (string, err
 	l.entered = append(l.entered, r)
 	return "i1", nil
 }
-func (l *leases) Renew(string, string, service.Word) error { return nil }
-func (l *leases) Deregister(string, string) error          { return nil }
+func (l *leases) Renew(string, string, workload.Word) error { return nil }
+func (l *leases) Deregister(string, string) error           { return nil }
 
 func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
@@ -158,7 +158,7 @@ func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
 
 func TestAContractThatDemandsWhatAThirdPartyCannotSupplyIsRefused(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.put(service.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "a.example:443"}}})
+		w.put(engine.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "a.example:443"}}})
 		w.api.Discovery = one{}
 		set := func(c *fairleadv1.HealthContract) error {
 			_, err := w.services.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
@@ -196,7 +196,7 @@ func TestLeasesAndDeclarationsOfOneServiceRefuseEachOtherFromTheMomentThatTheyAr
 		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source external") {
 			t.Errorf("a lease of what was declared a moment ago: %v", err)
 		}
-		w.put(service.KindInstance, "i1", leased("i1", "legacy"))
+		w.put(engine.KindInstance, "i1", leased("i1", "legacy"))
 		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source lease") {
 			t.Errorf("a declaration of what has leases: %v", err)
 		}
@@ -220,9 +220,9 @@ func leased(id, of string) registry.Instance {
 func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindInstance, "i1", leased("i1", "batch"))
-		w.put(service.KindInstance, "i2", leased("i2", "batch"))
-		w.put(service.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
+		w.put(engine.KindInstance, "i1", leased("i1", "batch"))
+		w.put(engine.KindInstance, "i2", leased("i2", "batch"))
+		w.put(engine.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
 		r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
 		if err != nil {
 			t.Fatal(err)

@@ -20,7 +20,7 @@ func (a *API) ListRouters(ctx context.Context, req *connect.Request[fairleadv1.L
 	if err != nil {
 		return nil, err
 	}
-	var h service.Holding
+	var h routing.Holding
 	if a.Views != nil {
 		h = a.Views.Holding(ctx, name, int(req.Msg.GetMost()))
 	}

@@ -11,7 +11,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 func TestAStopThatWaitsForCallersNamesThemAndWhenItGoesOn(t *testing.T) {
@@ -36,13 +37,13 @@ func TestTheTableOfRoutersHasGatewaysThatMayRouteOtherwise(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
-		plan := func(revision string) view.Route {
-			return view.Route{Service: "hello", Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+		plan := func(revision string) routetable.Route {
+			return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 		}
 		seq := w.put(service.KindRoutes, "hello", service.Routes{
 			Service: "hello", Plan: plan("hello-00002"), Earlier: []service.PublishedPlan{{Sequence: 1, Plan: plan("hello-00001")}},
 		})
-		w.gateways = []service.GatewayState{w.served("gw", 1)}
+		w.gateways = []routing.GatewayState{w.served("gw", 1)}
 		resp, err := w.api.ListRouters(w.ctx, connect.NewRequest(&fairleadv1.ListRoutersRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 )
@@ -85,7 +84,7 @@ func (a *API) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.Lis
 // while more says so; of a service that is not known that is said. What is
 // missing says why not all of them could be read.
 func (a *API) transitions(ctx context.Context, name string, more func([]engine.Record) bool) (all []engine.Record, missing string, err error) {
-	all, _, err = list[engine.Record](ctx, a.Store, service.KindTransition, func(n string) bool { return strings.HasPrefix(n, name+".") })
+	all, _, err = list[engine.Record](ctx, a.Store, engine.KindTransition, func(n string) bool { return strings.HasPrefix(n, name+".") })
 	if err != nil {
 		return nil, "", err
 	}

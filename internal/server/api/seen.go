@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -82,7 +83,7 @@ func (a *API) instances(name string, revisions []service.Revision, w *service.Wo
 	return out
 }
 
-func instanceTo(i service.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
+func instanceTo(i workload.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
 		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(w.ProcessState(i)),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
@@ -90,7 +91,7 @@ func instanceTo(i service.Instance, verdict string, w *service.World) *fairleadv
 		Address:     i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
 	}
 	h := w.Hosts[i.Host]
-	if h.Heard() || i.State == service.InstanceExited {
+	if h.Heard() || i.State == workload.InstanceExited {
 		return out
 	}
 	why := fmt.Sprintf("%s %s ago, when host %s was last heard", i.State, h.Silent.Round(time.Second), i.Host)
@@ -105,7 +106,7 @@ func instanceTo(i service.Instance, verdict string, w *service.World) *fairleadv
 }
 
 // slotState tells what is to go from what is asked for.
-func slotState(i service.Instance, revisions []service.Revision) string {
+func slotState(i workload.Instance, revisions []service.Revision) string {
 	is := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
 	for _, r := range revisions {
 		switch {
@@ -116,7 +117,7 @@ func slotState(i service.Instance, revisions []service.Revision) string {
 			return "leaving"
 		}
 	}
-	if i.State == service.InstanceExited {
+	if i.State == workload.InstanceExited {
 		return ""
 	}
 	return "stray"

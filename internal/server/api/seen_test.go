@@ -10,7 +10,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // serves has hello-00001 served from a slot on h1, with one that leaves beside it.
@@ -29,10 +31,10 @@ func (w *world) serves() {
 }
 
 // runs is host h1 with a live process in each slot.
-func runs(connected bool, silent time.Duration, slots ...string) service.HostState {
-	h := service.HostState{Host: service.Host{Name: "h1", Zone: "a"}, Connected: connected, Silent: silent, Reported: true}
+func runs(connected bool, silent time.Duration, slots ...string) workload.HostState {
+	h := workload.HostState{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: connected, Silent: silent, Reported: true}
 	for _, s := range slots {
-		h.Instances = append(h.Instances, service.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: service.InstanceLive})
+		h.Instances = append(h.Instances, workload.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: workload.InstanceLive})
 	}
 	return h
 }
@@ -49,19 +51,19 @@ func (w *world) summary() *fairleadv1.ServiceSummary {
 func TestAnInstanceOfAHostThatIsNotHeardIsNotShownAsLive(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.serves()
-		w.hosts = []service.HostState{runs(true, time.Second, "hello-00001.0")}
+		w.hosts = []workload.HostState{runs(true, time.Second, "hello-00001.0")}
 		if i, s := w.status().Instances[0], w.summary(); i.State != "live" || i.Detail != "" || s.Health.Healthy != 1 {
 			t.Errorf("while it is heard: %v, %v", i, s)
 		}
-		for _, away := range []service.HostState{runs(false, 40*time.Second, "hello-00001.0"), runs(true, 40*time.Second, "hello-00001.0")} {
-			w.hosts = []service.HostState{away}
+		for _, away := range []workload.HostState{runs(false, 40*time.Second, "hello-00001.0"), runs(true, 40*time.Second, "hello-00001.0")} {
+			w.hosts = []workload.HostState{away}
 			w.gateways = nil
 			if i, s := w.status().Instances[0], w.summary(); i.State != "host-unreachable" || i.Detail != "live 40s ago, when host h1 was last heard" || s.Health.Healthy != 0 {
 				t.Errorf("connected %v: %v, %v", away.Connected, i, s)
 			}
 			g := w.served("gw-a", 1)
 			g.Polled = []string{"h1"}
-			w.gateways = []service.GatewayState{g}
+			w.gateways = []routing.GatewayState{g}
 			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "which polls gateway gw-a") || s.Health.Healthy != 1 {
 				t.Errorf("connected %v, polling a gateway: %v, %v", away.Connected, i, s)
 			}
@@ -72,7 +74,7 @@ func TestAnInstanceOfAHostThatIsNotHeardIsNotShownAsLive(t *testing.T) {
 func TestSlotsThatAreToGoAreToldFromThoseThatStay(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.serves()
-		w.hosts = []service.HostState{runs(true, 0, "hello-00001.0", "hello-00001.1", "hello-00001.2")}
+		w.hosts = []workload.HostState{runs(true, 0, "hello-00001.0", "hello-00001.1", "hello-00001.2")}
 		var got []string
 		for _, i := range w.status().Instances {
 			got = append(got, i.Slot+" "+i.SlotState)
@@ -89,7 +91,7 @@ func TestAGatewayThatIsNotHeardIsNotCountedAndNamedWithItsSilence(t *testing.T) 
 		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
 		dead := w.served("gw-b", seq)
 		dead.Connected, dead.Silent = false, 70*time.Second
-		w.gateways = []service.GatewayState{w.served("gw-a", seq), dead}
+		w.gateways = []routing.GatewayState{w.served("gw-a", seq), dead}
 		r := w.status().Routes
 		if r.Gateways != 2 || r.Acknowledged != 1 || len(r.Behind) != 0 || len(r.Unheard) != 1 || r.Unheard[0].Name != "gw-b" || r.Unheard[0].Silent.AsDuration() != 70*time.Second {
 			t.Errorf("got %v", r)
@@ -104,10 +106,10 @@ func TestAGatewayThatIsNotHeardIsNotCountedAndNamedWithItsSilence(t *testing.T) 
 func TestStatusSaysThatRequestsAreHeldSinceWhenAndHowManyWait(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.serves()
-		w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Plan: view.Route{Splits: []view.Split{{Hold: true}}}})
+		w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Plan: routetable.Route{Splits: []routetable.Split{{Hold: true}}}})
 		a, b := w.served("gw-a", 1), w.served("gw-b", 1)
 		a.Waiting, b.Waiting = map[string]int{"hello": 3, "other": 9}, map[string]int{"hello": 4}
-		w.gateways = []service.GatewayState{a, b}
+		w.gateways = []routing.GatewayState{a, b}
 		if r := w.status().Routes; !r.Held || r.HeldSince.AsTime().Unix() != 7 || r.Waiting != 7 {
 			t.Errorf("got %v", r)
 		}
@@ -119,7 +121,7 @@ func TestMissingCreditsAreNamedWithTheirGateway(t *testing.T) {
 		w.serves()
 		h := runs(true, 0, "hello-00001.0", "hello-00001.1")
 		h.Instances[0].Away, h.Instances[1].Away = map[string]int{"gw-b": 5}, map[string]int{"gw-b": 4, "gw-a": 1}
-		w.hosts, w.gateways = []service.HostState{h}, []service.GatewayState{w.served("gw-a", 1)}
+		w.hosts, w.gateways = []workload.HostState{h}, []routing.GatewayState{w.served("gw-a", 1)}
 		m := w.status().Missing
 		if len(m) != 2 || m[0].Gateway != "gw-a" || !m[0].Heard || m[0].Credits != 1 || m[1].Gateway != "gw-b" || m[1].Heard || m[1].Credits != 9 || m[1].Of != 20 {
 			t.Errorf("got %v", m)

@@ -16,6 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // GetService returns the desired document, a tombstone too.
@@ -57,7 +59,7 @@ func (a *API) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.Li
 	for _, d := range desired {
 		s := sum.of(d)
 		s.Health = healthTo(a.deployedHealth(sum.catalogs[d.Service], routes[d.Service], sum.revisions[d.Service], sum.world))
-		s.Url = a.url(service.LocalHost(d.Service))
+		s.Url = a.url(naming.LocalHost(d.Service))
 		out.Services = append(out.Services, s)
 	}
 	others, err := a.notDeployed(ctx)
@@ -76,11 +78,11 @@ func (a *API) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.Li
 // notDeployed are the services whose instances are registered by lease, or
 // declared as a third party's.
 func (a *API) notDeployed(ctx context.Context) (out []*fairleadv1.ServiceSummary, err error) {
-	declared, _, err := list[engine.External](ctx, a.Store, service.KindExternal, nil)
+	declared, _, err := list[engine.External](ctx, a.Store, engine.KindExternal, nil)
 	if err != nil {
 		return nil, err
 	}
-	rows, _, err := list[registry.Instance](ctx, a.Store, service.KindInstance, nil)
+	rows, _, err := list[registry.Instance](ctx, a.Store, engine.KindInstance, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -204,7 +206,7 @@ func (a *API) ListRevisions(ctx context.Context, req *connect.Request[fairleadv1
 // ListEvents returns the newest lines of a service's history, oldest first.
 func (a *API) ListEvents(ctx context.Context, req *connect.Request[fairleadv1.ListEventsRequest]) (*connect.Response[fairleadv1.ListEventsResponse], error) {
 	name := req.Msg.GetService()
-	events, _, err := list[service.Event](ctx, a.Store, service.KindEvent, func(n string) bool { return strings.HasPrefix(n, name+".") })
+	events, _, err := list[event.Event](ctx, a.Store, event.KindEvent, func(n string) bool { return strings.HasPrefix(n, name+".") })
 	if err != nil {
 		return nil, err
 	}
@@ -217,7 +219,7 @@ func (a *API) ListEvents(ctx context.Context, req *connect.Request[fairleadv1.Li
 	if limit <= 0 {
 		limit = 100
 	}
-	slices.SortStableFunc(events, func(x, y service.Event) int { return x.At.Compare(y.At) })
+	slices.SortStableFunc(events, func(x, y event.Event) int { return x.At.Compare(y.At) })
 	out := &fairleadv1.ListEventsResponse{}
 	for _, e := range events[max(0, len(events)-limit):] {
 		out.Events = append(out.Events, &fairleadv1.Event{
@@ -239,7 +241,7 @@ func (a *API) url(host string) string {
 			}
 		}
 	}
-	return service.URL(host, portOf(address))
+	return naming.URL(host, portOf(address))
 }
 
 func portOf(address string) uint16 {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -40,7 +41,7 @@ type reader struct {
 	ctx      context.Context
 	snapshot *service.Snapshot
 	members  []service.Gateway
-	hosts    []service.Host
+	hosts    []workload.Host
 	sequence uint64
 	moved    bool // something was written between two readings
 	err      error
@@ -61,7 +62,7 @@ func (r *reader) all() {
 			r.members = append(r.members, service.Gateway{Name: b.Name})
 		}
 	}
-	for _, h := range readAll[service.Host](r, service.KindHost, nil) {
+	for _, h := range readAll[workload.Host](r, service.KindHost, nil) {
 		r.hosts = append(r.hosts, h.Value)
 	}
 	slices.SortFunc(s.Revisions, func(x, y service.Doc[service.Revision]) int { return cmp.Compare(x.Value.Number, y.Value.Number) })
@@ -131,7 +132,7 @@ func decode[T any](r *reader, d store.Document) (v T, ok bool) {
 
 // world is what is seen beside the store now, at that sequence. A gateway of
 // which nothing was heard since the leader started is silent for ever.
-func (a *API) world(hosts []service.Host, members []service.Gateway, sequence uint64) *service.World {
+func (a *API) world(hosts []workload.Host, members []service.Gateway, sequence uint64) *service.World {
 	w := a.hostsWorld(hosts)
 	w.Gateways = service.Known(members, a.Gateways.States(), math.MaxInt64)
 	w.Incarnation, w.Sequence = a.Store.Incarnation(), sequence

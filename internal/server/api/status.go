@@ -10,6 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // GetStatus says what is wanted, true, published and running.
@@ -27,7 +28,7 @@ func (a *API) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.Get
 		Service:            name,
 		Generation:         d.Generation,
 		ObservedGeneration: catalog.ObservedGeneration,
-		Url:                a.url(service.LocalHost(name)),
+		Url:                a.url(naming.LocalHost(name)),
 		Deleting:           d.Deleted,
 		NeedsOperator:      catalog.NeedsOperator,
 		HostNames:          d.HostsOf(),

@@ -10,6 +10,10 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,8 +26,8 @@ func (w *world) status() *fairleadv1.GetStatusResponse {
 	return r.Msg
 }
 
-func (w *world) served(name string, sequence uint64) service.GatewayState {
-	return service.GatewayState{Name: name, Connected: true, Public: "0.0.0.0:8080", Serves: view.Version{Incarnation: w.st.Incarnation(), Epoch: 2, Counter: sequence}}
+func (w *world) served(name string, sequence uint64) routing.GatewayState {
+	return routing.GatewayState{Name: name, Connected: true, Public: "0.0.0.0:8080", Serves: view.Version{Incarnation: w.st.Incarnation(), Epoch: 2, Counter: sequence}}
 }
 
 func TestStatusSaysWhatIsWantedTruePublishedAndRunning(t *testing.T) {
@@ -36,10 +40,10 @@ func TestStatusSaysWhatIsWantedTruePublishedAndRunning(t *testing.T) {
 		for _, g := range []string{"gw-a", "gw-b", "gw-c"} {
 			w.put(service.KindGateway, g, service.Gateway{Name: g})
 		}
-		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: view.Route{Splits: []view.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
-		w.gateways = []service.GatewayState{w.served("gw-a", seq+5), w.served("gw-b", seq-1)}
-		w.hosts = []service.HostState{{Host: service.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []service.Instance{
-			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: service.InstanceLive, Pid: 42, Restarts: 2},
+		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: routetable.Route{Splits: []routetable.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
+		w.gateways = []routing.GatewayState{w.served("gw-a", seq+5), w.served("gw-b", seq-1)}
+		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []workload.Instance{
+			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive, Pid: 42, Restarts: 2},
 			{ID: "x", Service: "other"},
 		}}}
 
@@ -76,7 +80,7 @@ func TestAGatewayOfAnotherIncarnationIsBehind(t *testing.T) {
 		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
 		g := w.served("gw", seq+100)
 		g.Serves.Incarnation = "another"
-		w.gateways = []service.GatewayState{g}
+		w.gateways = []routing.GatewayState{g}
 		if r := w.status().Routes; r.Acknowledged != 0 || len(r.Behind) != 1 {
 			t.Errorf("routes %v", r)
 		}
@@ -154,17 +158,17 @@ func TestTheListCountsNoProcessOfAnEarlierLife(t *testing.T) {
 		w.put(service.KindCatalog, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 1, Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}},
 		})
-		process := func(minted string) service.Instance {
-			return service.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", Minted: minted, State: service.InstanceLive}
+		process := func(minted string) workload.Instance {
+			return workload.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", Minted: minted, State: workload.InstanceLive}
 		}
 		for _, c := range []struct {
-			runs []service.Instance
+			runs []workload.Instance
 			live int32
 		}{
-			{[]service.Instance{process("before")}, 0},
-			{[]service.Instance{process("before"), process("now")}, 1},
+			{[]workload.Instance{process("before")}, 0},
+			{[]workload.Instance{process("before"), process("now")}, 1},
 		} {
-			w.hosts = []service.HostState{{Connected: true, Instances: c.runs}}
+			w.hosts = []workload.HostState{{Connected: true, Instances: c.runs}}
 			r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
 			if err != nil || len(r.Msg.Services) != 1 || r.Msg.Services[0].Health.Healthy != c.live {
 				t.Errorf("%+v: got %v, %v", c.runs, r, err)
@@ -176,8 +180,8 @@ func TestTheListCountsNoProcessOfAnEarlierLife(t *testing.T) {
 func TestEventsAreTheNewestInTheirOrderAndNameNoValue(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"x"}, Env: map[string]string{"A": "secret"}}})
-		w.put(service.KindEvent, "hello.1", service.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
-		w.put(service.KindEvent, "hello-b.1", service.Event{Service: "hello-b", At: time.Unix(1, 0), Kind: "step", Text: "another's"})
+		w.put(event.KindEvent, "hello.1", event.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
+		w.put(event.KindEvent, "hello-b.1", event.Event{Service: "hello-b", At: time.Unix(1, 0), Kind: "step", Text: "another's"})
 		r, err := w.services.ListEvents(w.ctx, connect.NewRequest(&fairleadv1.ListEventsRequest{Service: "hello"}))
 		if err != nil || len(r.Msg.Events) != 2 || r.Msg.Events[0].Text != "first" || r.Msg.Events[1].Text != "deploy asked for by ann" {
 			t.Errorf("got %v, %v", r, err)

@@ -12,6 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -150,7 +151,7 @@ func TestAVerbIsDecidedAnewByWhatIsRecordedMeanwhile(t *testing.T) {
 			}
 			return service.Abort(s.desired, s.catalog, s.revisions, s.sagas)
 		})
-		var input *service.InputError
+		var input *naming.InputError
 		if times != 2 || !errors.As(err, &input) || !strings.Contains(err.Error(), "nothing to abort") {
 			t.Errorf("decided %d times: %v", times, err)
 		}

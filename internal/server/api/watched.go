@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -18,7 +17,7 @@ func (a *API) unwatched(ctx context.Context, c *change) error {
 		return nil
 	}
 	name := c.next.Service
-	_, _, declared, err := get[engine.External](ctx, a.Store, service.KindExternal, name)
+	_, _, declared, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
 	if err != nil {
 		return err
 	}
@@ -26,13 +25,13 @@ func (a *API) unwatched(ctx context.Context, c *change) error {
 		return errcode.New(errcode.Invalid, "choose another name, or take the declaration back first: fairlead external delete "+name,
 			"service %s is declared as somebody else's: source external is the authority on its endpoints", name)
 	}
-	c.checks = append(c.checks, store.Check{Key: store.Key{Kind: service.KindExternal, Name: name}})
+	c.checks = append(c.checks, store.Check{Key: store.Key{Kind: engine.KindExternal, Name: name}})
 	return a.unleased(ctx, name, "choose another name, or have them deregistered first; a lease that is not renewed is gone after a minute and a half")
 }
 
 // unleased refuses a name of which instances are registered.
 func (a *API) unleased(ctx context.Context, name, hint string) error {
-	rows, _, err := list[registry.Instance](ctx, a.Store, service.KindInstance, nil)
+	rows, _, err := list[registry.Instance](ctx, a.Store, engine.KindInstance, nil)
 	if err != nil {
 		return err
 	}
@@ -52,7 +51,7 @@ func (a *API) unleased(ctx context.Context, name, hint string) error {
 // else's: by the record, since a declaration that was just answered is in the
 // registry a second later.
 func (a *API) undeclared(ctx context.Context, name string) error {
-	_, _, declared, err := get[engine.External](ctx, a.Store, service.KindExternal, name)
+	_, _, declared, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
 	if err == nil && declared {
 		err = errcode.New(errcode.Invalid, "what a source watches is not registered by hand",
 			"service %s is declared as somebody else's: source external is the authority on it", name)

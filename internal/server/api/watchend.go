@@ -6,6 +6,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // steps are those whose state or text has not been told yet, in their order.
@@ -176,7 +177,7 @@ func (f *follower) ended(outcome string, r saga.Record, reason string) *fairlead
 	c.Service = f.service
 	e := &fairleadv1.DeploymentEnd{
 		Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Serving(),
-		Url: f.api.url(service.LocalHost(f.service)),
+		Url: f.api.url(naming.LocalHost(f.service)),
 	}
 	if outcome == "done" {
 		e.Hint = f.unserved(r)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 func TestWatch_EarlierFailureIsNotReportedAsOwn(t *testing.T) {
@@ -27,4 +28,4 @@ func TestWatch_EarlierFailureIsNotReportedAsOwn(t *testing.T) {
 
 type noGatewayStates struct{}
 
-func (noGatewayStates) States() []service.GatewayState { return nil }
+func (noGatewayStates) States() []routing.GatewayState { return nil }

@@ -21,6 +21,8 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -56,8 +58,8 @@ type world struct {
 	bucket   *blobs
 
 	mu       sync.Mutex
-	hosts    []service.HostState
-	gateways []service.GatewayState
+	hosts    []workload.HostState
+	gateways []routing.GatewayState
 	retired  []string
 	stops    []service.StopWait
 	retryAt  time.Time
@@ -95,7 +97,7 @@ func newWorld(t *testing.T, st store.Store) *world {
 
 type hostReader struct{ w *world }
 
-func (r hostReader) States() []service.HostState {
+func (r hostReader) States() []workload.HostState {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	return r.w.hosts
@@ -103,7 +105,7 @@ func (r hostReader) States() []service.HostState {
 
 type gatewayReader struct{ w *world }
 
-func (r gatewayReader) States() []service.GatewayState {
+func (r gatewayReader) States() []routing.GatewayState {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	return r.w.gateways
@@ -137,7 +139,7 @@ func (w *world) DrainHost(ctx context.Context, name string, drain bool) error {
 	if err != nil {
 		return err
 	}
-	var h service.Host
+	var h workload.Host
 	if err := json.Unmarshal(doc.Body, &h); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -132,7 +133,7 @@ func (a *API) line(c change, w *store.Apply) error {
 	if author == "" {
 		author = "somebody"
 	}
-	e := service.Event{
+	e := event.Event{
 		Service: c.next.Service, At: c.next.At, Generation: c.next.Generation,
 		Kind: "desired", Text: fmt.Sprintf("%s asked for by %s", c.verb, author),
 	}
@@ -140,6 +141,6 @@ func (a *API) line(c change, w *store.Apply) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode a line of history: %w", err)
 	}
-	w.Writes = append(w.Writes, store.Write{Key: store.Key{Kind: service.KindEvent, Name: c.next.Service + "." + a.NewID()}, Body: body})
+	w.Writes = append(w.Writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: c.next.Service + "." + a.NewID()}, Body: body})
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -40,7 +40,7 @@ type Config struct {
 	// Admit says whether a host may attach, and under which epoch it is
 	// commanded; kept is the highest that it has on disk. An error refuses the
 	// host and is told to it. Required.
-	Admit func(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, error)
+	Admit func(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error)
 	// Artifacts opens an artifact by digest; nil means that there are none.
 	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
 	// AuthorizeArtifact decides whether a host may fetch an artifact that no pending command

@@ -20,6 +20,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -58,7 +59,7 @@ func TestAHostCannotAttachUnderAnothersName(t *testing.T) {
 
 func TestARefusedHostIsToldWhy(t *testing.T) {
 	p := newPlane(t, nil)
-	p.admit = func(service.Host, view.Epoch) (view.Epoch, error) { return view.Epoch{}, errors.New("another leads") }
+	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) { return view.Epoch{}, errors.New("another leads") }
 	_, m, err := p.dial(t, "alpha", "alpha")
 	if err != nil || m.GetRefusal().GetReason() != "another leads" {
 		t.Errorf("got %v, %v", m, err)
@@ -84,7 +85,7 @@ func TestAnUnansweredCommandIsNotTakenForDoneNorForRefused(t *testing.T) {
 func TestASilentHostStaysConnectedAndItsSilenceGrows(t *testing.T) {
 	p := newPlane(t, nil)
 	p.dial(t, "alpha", "alpha")
-	st := p.await(t, "a second of silence", func(st service.HostState) bool { return st.Silent > time.Second })
+	st := p.await(t, "a second of silence", func(st workload.HostState) bool { return st.Silent > time.Second })
 	if !st.Connected || st.Reported {
 		t.Errorf("have %+v", st)
 	}
@@ -113,12 +114,12 @@ func TestADeposedLeaderLetsEveryHostGo(t *testing.T) {
 		t.Errorf("known: %+v", p.States())
 	}
 	p.Lead()
-	p.await(t, "the host again", func(st service.HostState) bool { return st.Connected && st.Reported })
+	p.await(t, "the host again", func(st workload.HostState) bool { return st.Connected && st.Reported })
 }
 
 func TestAHostAdmittedWhileTheLeaderIsDeposedIsNotAttached(t *testing.T) {
 	p := newPlane(t, nil)
-	p.admit = func(service.Host, view.Epoch) (view.Epoch, error) {
+	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) {
 		p.Depose("another leads")
 		p.Lead()
 		return epoch, nil
@@ -155,14 +156,14 @@ func TestWhoFollowsOutputIsToldThatTheLeaderIsDeposed(t *testing.T) {
 	}
 }
 
-func (p *plane) run(t *testing.T, tmpl service.Template) service.Instance {
+func (p *plane) run(t *testing.T, tmpl service.Template) workload.Instance {
 	t.Helper()
 	a := service.Assignment{Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: tmpl}
 	if err := p.Assign(t.Context(), epoch, "alpha", a); err != nil {
 		t.Fatal(err)
 	}
-	st := p.await(t, "live instance", func(st service.HostState) bool {
-		return len(st.Instances) == 1 && st.Instances[0].State == service.InstanceLive
+	st := p.await(t, "live instance", func(st workload.HostState) bool {
+		return len(st.Instances) == 1 && st.Instances[0].State == workload.InstanceLive
 	})
 	return st.Instances[0]
 }

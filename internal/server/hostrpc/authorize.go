@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -44,7 +45,7 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	if c == nil {
 		return "", errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, ErrAbsent)
 	}
-	payload, err := json.Marshal(service.Placement{
+	payload, err := json.Marshal(workload.Placement{
 		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.Minted, Slot: a.Slot,
 	})
 	if err != nil {
@@ -64,12 +65,12 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 		clear(c.verified)
 	}
 	for i, in := range r.GetInstances() {
-		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceOf(in, service.Host{Name: c.name}))
+		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceOf(in, workload.Host{Name: c.name}))
 	}
 	return errs
 }
 
-func (s *Server) cachingVerifier(c *conn) service.TokenVerifier {
+func (s *Server) cachingVerifier(c *conn) workload.TokenVerifier {
 	return func(token string) ([]byte, error) {
 		if payload, ok := c.verified[token]; ok {
 			return payload, nil
@@ -84,7 +85,7 @@ func (s *Server) cachingVerifier(c *conn) service.TokenVerifier {
 
 // acceptLocked reports whether an instance may enter the host's state, given the result of its
 // verification. Rejected instances are kept apart so that the controller can stop them.
-func (s *Server) acceptLocked(a *attached, in service.Instance, err error) bool {
+func (s *Server) acceptLocked(a *attached, in workload.Instance, err error) bool {
 	if err == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
 		err = errors.New("the slot has too many instances")
 	}
@@ -98,7 +99,7 @@ func (s *Server) acceptLocked(a *attached, in service.Instance, err error) bool 
 	}
 	size := len(in.ID) + len(in.Service) + len(in.Revision) + len(in.Minted) + len(in.Slot)
 	if len(a.rejected) < maxRejected && size <= maxRejectedBytes {
-		a.rejected = append(a.rejected, service.Instance{
+		a.rejected = append(a.rejected, workload.Instance{
 			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, Minted: in.Minted, Slot: in.Slot,
 		})
 		if first {
@@ -109,24 +110,24 @@ func (s *Server) acceptLocked(a *attached, in service.Instance, err error) bool 
 }
 
 func (a *attached) dropRejected(id string) {
-	a.rejected = slices.DeleteFunc(a.rejected, func(i service.Instance) bool { return i.ID == id })
+	a.rejected = slices.DeleteFunc(a.rejected, func(i workload.Instance) bool { return i.ID == id })
 }
 
-func (a *attached) slotIsFull(in service.Instance) bool {
+func (a *attached) slotIsFull(in workload.Instance) bool {
 	others := 0
 	for id, t := range a.instances {
-		if id != in.ID && t.Slot == in.Slot && t.State != service.InstanceExited {
+		if id != in.ID && t.Slot == in.Slot && t.State != workload.InstanceExited {
 			others++
 		}
 	}
-	return in.State != service.InstanceExited && others >= service.MaxProcessesPerSlot
+	return in.State != workload.InstanceExited && others >= workload.MaxProcessesPerSlot
 }
 
 // logFilter removes from one SendLog stream what its host may not claim about the service.
 type logFilter struct {
 	server   *Server
 	host     string
-	verified service.Placement
+	verified workload.Placement
 	instance string // to which verified applies
 }
 
@@ -142,7 +143,7 @@ func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
 		if l.GetInstance() != f.instance {
 			f.instance = l.GetInstance()
 			// On error the placement is empty and matches no service.
-			f.verified, _ = service.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
+			f.verified, _ = workload.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
 		}
 		return f.verified.Service != name || f.verified.Revision != l.GetRevision()
 	})

@@ -8,6 +8,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
@@ -18,7 +19,7 @@ func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision strin
 	return s.command(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Prepare{Prepare: &pb.PrepareCommand{
-			Revision: revision, Template: wire.TemplateProto(t),
+			Revision: revision, Template: servicepb.TemplateProto(t),
 		}},
 	})
 }
@@ -33,7 +34,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
 			Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted, Group: a.Group,
-			Template: wire.TemplateProto(a.Template), Round: a.Round, Dwell: durationpb.New(a.Dwell),
+			Template: servicepb.TemplateProto(a.Template), Round: a.Round, Dwell: durationpb.New(a.Dwell),
 			AssignmentToken: token,
 		}},
 	})

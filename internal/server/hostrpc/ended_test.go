@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 )
 
@@ -23,17 +23,17 @@ func TestOfAnInstanceThatAHostListsNoMoreItIsKnownWhetherItsEndWasTold(t *testin
 			t.Fatal(err)
 		}
 	}
-	instance := func(id string, s service.InstanceState) *pb.InstanceReport {
+	instance := func(id string, s workload.InstanceState) *pb.InstanceReport {
 		return &pb.InstanceReport{Id: id, Service: "s", State: string(s)}
 	}
 	report(&pb.HostReport{Full: true, Instances: []*pb.InstanceReport{
-		instance("forgotten", service.InstanceLive), instance("gone", service.InstanceLive), instance("exited", service.InstanceExited),
+		instance("forgotten", workload.InstanceLive), instance("gone", workload.InstanceLive), instance("exited", workload.InstanceExited),
 	}})
-	p.await(t, "the first answer", func(st service.HostState) bool { return st.Answers == 1 && len(st.Instances) == 3 && st.Ended == nil })
+	p.await(t, "the first answer", func(st workload.HostState) bool { return st.Answers == 1 && len(st.Instances) == 3 && st.Ended == nil })
 	report(&pb.HostReport{Gone: []string{"gone"}})
-	p.await(t, "what is gone", func(st service.HostState) bool { return st.Answers == 1 && slices.Equal(st.Ended, []string{"gone"}) })
+	p.await(t, "what is gone", func(st workload.HostState) bool { return st.Answers == 1 && slices.Equal(st.Ended, []string{"gone"}) })
 	report(&pb.HostReport{Full: true})
-	p.await(t, "the second answer", func(st service.HostState) bool {
+	p.await(t, "the second answer", func(st workload.HostState) bool {
 		return st.Answers == 2 && len(st.Instances) == 0 && slices.Equal(st.Ended, []string{"exited", "gone"})
 	})
 }

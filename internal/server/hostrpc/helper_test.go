@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -101,16 +101,16 @@ type plane struct {
 
 	mu        sync.Mutex
 	processes map[string]*exec.Cmd // :: host name → its process
-	admit     func(service.Host, view.Epoch) (view.Epoch, error)
+	admit     func(workload.Host, view.Epoch) (view.Epoch, error)
 }
 
 func newPlane(t *testing.T, artifacts map[string][]byte, edits ...func(*hostrpc.Config)) *plane {
 	t.Helper()
 	p := &plane{dir: t.TempDir(), processes: map[string]*exec.Cmd{}}
-	p.admit = func(service.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
+	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
 	cfg := hostrpc.Config{
 		PeerName: peerName, Signer: hostrpc.PlainSigner{},
-		Admit: func(_ context.Context, h service.Host, kept view.Epoch) (view.Epoch, error) {
+		Admit: func(_ context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			return p.admit(h, kept)
@@ -169,7 +169,7 @@ func (p *plane) start(t *testing.T, name string) {
 	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil || line != "host runs\n" {
 		t.Fatalf("host %s says %q: %v", name, line, err)
 	}
-	p.await(t, "host "+name+" reported", func(st service.HostState) bool {
+	p.await(t, "host "+name+" reported", func(st workload.HostState) bool {
 		return st.Name == name && st.Connected && st.Reported
 	})
 }
@@ -192,7 +192,7 @@ func (p *plane) crash(t *testing.T, name string) {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait() // killed, as it should be
-	p.await(t, "host "+name+" gone", func(st service.HostState) bool { return st.Name == name && !st.Connected })
+	p.await(t, "host "+name+" gone", func(st workload.HostState) bool { return st.Name == name && !st.Connected })
 }
 
 func (p *plane) stopHosts(t *testing.T) {
@@ -211,7 +211,7 @@ func (p *plane) stopHosts(t *testing.T) {
 }
 
 // await waits until some host's state satisfies ok.
-func (p *plane) await(t *testing.T, what string, ok func(service.HostState) bool) service.HostState {
+func (p *plane) await(t *testing.T, what string, ok func(workload.HostState) bool) workload.HostState {
 	t.Helper()
 	deadline := time.After(30 * time.Second)
 	for {

@@ -3,14 +3,14 @@ package hostrpc
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Snapshots lists a server's hosts without copying the instances of unchanged hosts.
 type Snapshots struct{ server *Server }
 
 type snapshot struct {
-	instances []service.Instance
+	instances []workload.Instance
 	ended     []string
 }
 
@@ -19,8 +19,8 @@ func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
 
 // States is like [Server.States], but returns the same Instances and Ended slices until the host's
 // next report. Callers must not modify them, and LiveFor does not advance.
-func (s Snapshots) States() []service.HostState {
-	return s.server.list(func(a *attached, now time.Time) service.HostState {
+func (s Snapshots) States() []workload.HostState {
+	return s.server.list(func(a *attached, now time.Time) workload.HostState {
 		if a.snapshot == nil {
 			st := a.state(now)
 			a.snapshot = &snapshot{st.Instances, st.Ended}

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // trust is how long after a host was last heard its instances are taken to be
@@ -25,7 +25,7 @@ func isEOF(err error) bool { return errors.Is(err, io.EOF) }
 
 // attached is one host that has attached since this process leads.
 type attached struct {
-	host      service.Host
+	host      workload.Host
 	conn      *conn // nil when it is not connected
 	heard     time.Time
 	reported  bool
@@ -35,20 +35,20 @@ type attached struct {
 	answers   uint64
 	instances map[string]told      // :: instance → what was told of it
 	ended     map[string]time.Time // :: instance that is told of no more → when its end was known
-	rejected  []service.Instance
+	rejected  []workload.Instance
 	// snapshot caches instances and ended for [Snapshots]. Set it to nil when either changes.
 	snapshot *snapshot
 }
 
 // told is one instance, and when that was true.
 type told struct {
-	service.Instance
+	workload.Instance
 	at time.Time
 }
 
 // join makes the stream the host's only one. Nil means that the leading under
 // which it was admitted has ended meanwhile.
-func (s *Server) join(h service.Host, hello *pb.HostHello, turn int) *conn {
+func (s *Server) join(h workload.Host, hello *pb.HostHello, turn int) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if turn != s.turn {
@@ -148,7 +148,7 @@ func (s *Server) report(c *conn, r *pb.HostReport) {
 	for _, exits := range []bool{true, false} {
 		for i, m := range r.GetInstances() {
 			in := instanceOf(m, a.host)
-			if (in.State == service.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
+			if (in.State == workload.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
 				delete(a.ended, in.ID)
 				a.instances[in.ID] = told{in, now}
 			}
@@ -161,17 +161,17 @@ func (s *Server) report(c *conn, r *pb.HostReport) {
 // known.
 func (a *attached) forget(now time.Time) {
 	for id, t := range a.instances {
-		if t.State == service.InstanceExited {
+		if t.State == workload.InstanceExited {
 			a.ended[id] = now
 		}
 	}
 	clear(a.instances)
 }
 
-func instanceOf(r *pb.InstanceReport, h service.Host) service.Instance {
-	return service.Instance{
+func instanceOf(r *pb.InstanceReport, h workload.Host) workload.Instance {
+	return workload.Instance{
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), Minted: r.GetMinted(),
-		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: service.InstanceState(r.GetState()),
+		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: workload.InstanceState(r.GetState()),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), Round: r.GetRound(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
 		HostError:  r.GetHostError(),
@@ -193,13 +193,13 @@ func awayOf(list []*pb.CreditsAway) map[string]int {
 
 // States returns every host that has attached, ordered by name. LiveFor is as
 // of now while the host is heard: whatever ends it is reported at once.
-func (s *Server) States() []service.HostState { return s.list((*attached).state) }
+func (s *Server) States() []workload.HostState { return s.list((*attached).state) }
 
-func (s *Server) list(state func(*attached, time.Time) service.HostState) []service.HostState {
+func (s *Server) list(state func(*attached, time.Time) workload.HostState) []workload.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Now()
-	out := make([]service.HostState, 0, len(s.hosts))
+	out := make([]workload.HostState, 0, len(s.hosts))
 	for _, name := range slices.Sorted(maps.Keys(s.hosts)) {
 		out = append(out, state(s.hosts[name], now))
 	}
@@ -207,17 +207,17 @@ func (s *Server) list(state func(*attached, time.Time) service.HostState) []serv
 }
 
 // summary returns the host's state without Instances and Ended.
-func (a *attached) summary(now time.Time) service.HostState {
-	return service.HostState{
+func (a *attached) summary(now time.Time) workload.HostState {
+	return workload.HostState{
 		Host: a.host, Connected: a.conn != nil, Silent: now.Sub(a.heard), Reported: a.reported,
 		Leaving: a.leaving, Left: a.left, Free: a.room.GetFreeBytes(), Refuses: a.room.GetRefuses(),
 		Answers: a.answers,
 	}
 }
 
-func (a *attached) state(now time.Time) service.HostState {
+func (a *attached) state(now time.Time) workload.HostState {
 	st := a.summary(now)
-	st.Instances = make([]service.Instance, 0, len(a.instances))
+	st.Instances = make([]workload.Instance, 0, len(a.instances))
 	st.Ended = slices.Sorted(maps.Keys(a.ended))
 	st.Rejected = slices.Clone(a.rejected)
 	until := now
@@ -226,12 +226,12 @@ func (a *attached) state(now time.Time) service.HostState {
 	}
 	for _, t := range a.instances {
 		in := t.Instance
-		if in.State == service.InstanceLive {
+		if in.State == workload.InstanceLive {
 			in.LiveFor += max(until.Sub(t.at), 0)
 		}
 		st.Instances = append(st.Instances, in)
 	}
-	slices.SortFunc(st.Instances, func(x, y service.Instance) int { return strings.Compare(x.ID, y.ID) })
+	slices.SortFunc(st.Instances, func(x, y workload.Instance) int { return strings.Compare(x.ID, y.ID) })
 	return st
 }
 

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -93,14 +93,14 @@ func refusal(reason string) *pb.AttachResponse {
 }
 
 // hello reads who comes, and holds it against the peer's identity.
-func (s *Server) hello(st stream) (service.Host, *pb.HostHello, error) {
+func (s *Server) hello(st stream) (workload.Host, *pb.HostHello, error) {
 	peer, err := s.cfg.PeerName(st.Context())
 	if err != nil {
-		return service.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot tell who attaches: %w", err))
+		return workload.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot tell who attaches: %w", err))
 	}
 	m, err := st.Recv()
 	if err != nil {
-		return service.Host{}, nil, err
+		return workload.Host{}, nil, err
 	}
 	hello := m.GetHello()
 	switch {
@@ -112,11 +112,11 @@ func (s *Server) hello(st stream) (service.Host, *pb.HostHello, error) {
 		err = errcode.New(errcode.Invalid, "", "cannot attach: %.64q is not an IP address", hello.GetIp())
 	}
 	ip := hello.GetIp()
-	h := service.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
+	h := workload.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
 	return h, hello, errcode.ToGRPC(err)
 }
 
-func (s *Server) admit(ctx context.Context, h service.Host, kept view.Epoch) (view.Epoch, int, error) {
+func (s *Server) admit(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, int, error) {
 	s.mu.Lock()
 	deposed, turn := s.deposed, s.turn
 	s.mu.Unlock()

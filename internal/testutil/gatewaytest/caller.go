@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Caller sends requests for one service to every gateway of a Sim. They are
@@ -51,7 +51,7 @@ const (
 
 // polled is an instance as its host tells of it.
 type polled struct {
-	service.Instance
+	workload.Instance
 	group     string
 	withdrawn bool
 }
@@ -197,7 +197,7 @@ func (c *Caller) granted(r *rooms, a *ask, g dispatch.Command) {
 }
 
 // allows reads the table itself, not the rules that were made of it.
-func (r *rooms) allows(group string, i service.Instance) bool {
+func (r *rooms) allows(group string, i workload.Instance) bool {
 	any := false
 	for _, s := range r.route.Splits {
 		if s.Group != group {
@@ -233,7 +233,7 @@ func (c *Caller) unrouted(r *rooms, a *ask) {
 }
 
 // Offered is part of hosttest.Polls.
-func (c *Caller) Offered(i service.Instance, group string) {
+func (c *Caller) Offered(i workload.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	if i.Service != c.cfg.Service {

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 )
 
@@ -24,7 +24,7 @@ func (c *calls) ticks(n int) {
 }
 
 func (c *calls) starts(instance, revision string) {
-	c.Offered(service.Instance{ID: instance, Service: "a", Revision: revision}, revision)
+	c.Offered(workload.Instance{ID: instance, Service: "a", Revision: revision}, revision)
 }
 
 func TestTheCallerSaysWhichPromiseOfRequestsIsBroken(t *testing.T) {

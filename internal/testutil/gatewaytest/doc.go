@@ -6,13 +6,13 @@
 package gatewaytest
 
 import (
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // Port is the port to gateways as a controller declares it.
 type Port interface {
-	Offer(t *view.Table)
-	States() []service.GatewayState
+	Offer(t *routetable.Table)
+	States() []routing.GatewayState
 	Changed() <-chan struct{}
 }

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // Gateway is one simulated gateway. Its methods are its knobs.
@@ -16,9 +16,9 @@ type Gateway struct {
 	name string
 
 	// Guarded by the Sim's lock.
-	held    *view.Held // in memory
-	kept    *view.Held // on its disk
-	runs    int        // how often it was started
+	held    *routetable.Held // in memory
+	kept    *routetable.Held // on its disk
+	runs    int              // how often it was started
 	down    bool
 	cut     bool
 	cuts    int // how often it was cut off: each ends its connections
@@ -32,7 +32,7 @@ type Gateway struct {
 func (g *Gateway) Name() string { return g.name }
 
 // Table is what it routes by now; nil while it is stopped or holds none.
-func (g *Gateway) Table() *view.Table {
+func (g *Gateway) Table() *routetable.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
 	if g.down {
@@ -42,7 +42,7 @@ func (g *Gateway) Table() *view.Table {
 }
 
 // Kept is what it would route by after a restart.
-func (g *Gateway) Kept() *view.Table {
+func (g *Gateway) Kept() *routetable.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
 	return g.kept.Serving()
@@ -103,7 +103,7 @@ func (g *Gateway) Start() {
 		if g.down {
 			g.down = false
 			g.runs++
-			g.held = view.Restore(g.kept.Snapshot(), g.objectLocked)
+			g.held = routetable.Restore(g.kept.Snapshot(), g.objectLocked)
 			g.governLocked()
 		}
 	})
@@ -117,7 +117,7 @@ func (g *Gateway) Restart() {
 
 // Tamper edits a route on its disk, and what it serves by now where it runs,
 // as an editor that puts the checksums right.
-func (g *Gateway) Tamper(service string, edit func(view.Route) view.Route) {
+func (g *Gateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
 	g.sim.change(func(time.Time) {
 		g.kept = g.tamperedLocked(g.kept, service, edit)
 		if !g.down {
@@ -126,14 +126,14 @@ func (g *Gateway) Tamper(service string, edit func(view.Route) view.Route) {
 	})
 }
 
-func (g *Gateway) tamperedLocked(h *view.Held, service string, edit func(view.Route) view.Route) *view.Held {
+func (g *Gateway) tamperedLocked(h *routetable.Held, service string, edit func(routetable.Route) routetable.Route) *routetable.Held {
 	s := h.Snapshot()
 	for i, r := range s.Routes {
 		if r.Service == service {
 			s.Routes[i] = edit(r)
 		}
 	}
-	return view.Restore(s, g.objectLocked)
+	return routetable.Restore(s, g.objectLocked)
 }
 
 // LoseDisk empties its disk; what is in memory stays.
@@ -200,7 +200,7 @@ func (g *Gateway) Goodbye(ctx context.Context) error {
 	return nil
 }
 
-func (g *Gateway) objectLocked(r view.Route) error {
+func (g *Gateway) objectLocked(r routetable.Route) error {
 	if reason, ok := g.refuse[r.Service]; ok {
 		return errors.New(reason)
 	}
@@ -208,8 +208,8 @@ func (g *Gateway) objectLocked(r view.Route) error {
 }
 
 // helloLocked is what it says of itself.
-func (g *Gateway) helloLocked() service.GatewayState {
-	s := service.GatewayState{
+func (g *Gateway) helloLocked() routing.GatewayState {
+	s := routing.GatewayState{
 		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.runs),
 		Poll: g.name + ":7000", Public: g.name + ":8080",
 		Connected: true, Epoch: g.held.Epoch(), Refused: g.held.Objections(), Polled: g.polled,

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -20,12 +22,12 @@ type link struct {
 	admitted  bool
 	runs      int // of the gateway, when it was admitted
 	cuts      int
-	again     time.Time   // when it may connect again
-	due       time.Time   // when the newest table takes effect; zero when none is under way
-	took      *view.Table // sent and applied: not sent again unless it is offered again
-	rejected  *view.Table // refused by the client's rules, and not tried again
-	said      *view.Held  // as last acknowledged
-	saidKept  *view.Held
+	again     time.Time         // when it may connect again
+	due       time.Time         // when the newest table takes effect; zero when none is under way
+	took      *routetable.Table // sent and applied: not sent again unless it is offered again
+	rejected  *routetable.Table // refused by the client's rules, and not tried again
+	said      *routetable.Held  // as last acknowledged
+	saidKept  *routetable.Held
 	saidError error
 }
 
@@ -62,7 +64,7 @@ func (l *link) sleep(wake <-chan struct{}, wait time.Duration) {
 	}
 }
 
-func (l *link) admit(hello service.GatewayState) (view.Epoch, error) {
+func (l *link) admit(hello routing.GatewayState) (view.Epoch, error) {
 	if l.p.cfg.Admit == nil {
 		return view.Epoch{}, nil
 	}
@@ -71,7 +73,7 @@ func (l *link) admit(hello service.GatewayState) (view.Epoch, error) {
 
 // admittedLocked takes the answer to hello, unless the gateway was stopped or
 // cut off meanwhile.
-func (l *link) admittedLocked(e view.Epoch, err error, hello service.GatewayState, runs, cuts int, now time.Time) {
+func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayState, runs, cuts int, now time.Time) {
 	g := l.g
 	if g.down || g.cut || g.runs != runs || g.cuts != cuts || l.p.ctx.Err() != nil {
 		return
@@ -89,7 +91,7 @@ func (l *link) admittedLocked(e view.Epoch, err error, hello service.GatewayStat
 	if e.Zero() {
 		return
 	}
-	held, _, err := g.held.Heed(e, view.Rules{Authenticated: true})
+	held, _, err := g.held.Heed(e, routetable.Rules{Authenticated: true})
 	if err != nil {
 		l.leaveLocked(now)
 		return
@@ -142,10 +144,10 @@ func (l *link) takeLocked(now time.Time) time.Duration {
 		return wait
 	}
 	l.due = time.Time{}
-	held, _, err := g.held.Take(t.DeltaFrom(g.held.Told()), view.Rules{Authenticated: true, Refuse: g.objectLocked})
+	held, _, err := g.held.Take(t.DeltaFrom(g.held.Told()), routetable.Rules{Authenticated: true, Refuse: g.objectLocked})
 	if err != nil {
 		l.rejected = t
-		if errors.Is(err, view.ErrOlderEpoch) || errors.Is(err, view.ErrLeft) || errors.Is(err, view.ErrRivalEpoch) {
+		if errors.Is(err, fence.ErrOlderEpoch) || errors.Is(err, fence.ErrLeft) || errors.Is(err, fence.ErrRivalEpoch) {
 			l.leaveLocked(now)
 			return retry
 		}

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -16,7 +17,7 @@ import (
 type PortConfig struct {
 	// Admit is called when a gateway connects, before anything is sent to it;
 	// an error refuses it, and it tries again within a second. Nil admits all.
-	Admit func(ctx context.Context, g service.GatewayState) (view.Epoch, error)
+	Admit func(ctx context.Context, g routing.GatewayState) (view.Epoch, error)
 	// Goodbye ends a membership. Nil does nothing.
 	Goodbye func(ctx context.Context, name string) error
 }
@@ -29,7 +30,7 @@ type SimPort struct {
 	cancel context.CancelFunc
 
 	// Guarded by the Sim's lock.
-	newest  *view.Table
+	newest  *routetable.Table
 	offered map[view.Version]string // :: version offered → its digest
 	states  []*simState             // ordered by name
 	links   []*link                 // ordered by name
@@ -37,14 +38,14 @@ type SimPort struct {
 }
 
 type simState struct {
-	service.GatewayState
+	routing.GatewayState
 	quiet bool      // nothing is heard since heard
 	heard time.Time // meaningful while quiet
 }
 
 // Offer makes t the table that is sent to every gateway. A lower version of
 // the same incarnation than was offered before is ignored.
-func (p *SimPort) Offer(t *view.Table) {
+func (p *SimPort) Offer(t *routetable.Table) {
 	p.sim.change(func(time.Time) {
 		if p.newest != nil && t.Version.Against(p.newest.Version) == view.Older {
 			return
@@ -60,10 +61,10 @@ func (p *SimPort) Offer(t *view.Table) {
 }
 
 // States returns every gateway that has followed this port, ordered by name.
-func (p *SimPort) States() []service.GatewayState {
+func (p *SimPort) States() []routing.GatewayState {
 	p.sim.mu.Lock()
 	defer p.sim.mu.Unlock()
-	out := make([]service.GatewayState, 0, len(p.states))
+	out := make([]routing.GatewayState, 0, len(p.states))
 	for _, s := range p.states {
 		g := s.GatewayState
 		g.Refused = maps.Clone(g.Refused)
@@ -100,7 +101,7 @@ func (p *SimPort) stateLocked(name string) *simState {
 }
 
 // saidLocked takes what a gateway says of itself.
-func (p *SimPort) saidLocked(g service.GatewayState) {
+func (p *SimPort) saidLocked(g routing.GatewayState) {
 	s := p.stateLocked(g.Name)
 	if s == nil {
 		s = &simState{}

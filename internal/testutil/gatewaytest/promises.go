@@ -8,11 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-type states = map[string]service.GatewayState // :: gateway name → state
+type states = map[string]routing.GatewayState // :: gateway name → state
 
 func offeredBefore(s *suite) {
 	l := term("i", 1)
@@ -47,7 +48,7 @@ func admission(s *suite) {
 	l := term("i", 1)
 	var open atomic.Bool
 	var asked atomic.Int32
-	c := s.Control(PortConfig{Admit: func(context.Context, service.GatewayState) (view.Epoch, error) {
+	c := s.Control(PortConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
 		asked.Add(1)
 		if !open.Load() {
 			return view.Epoch{}, errors.New("the store does not answer")
@@ -69,7 +70,7 @@ func coalesced(s *suite) {
 	l := term("i", 1)
 	c := s.Control(PortConfig{Admit: l.admit})
 	g := s.Gateway("g")
-	var t *view.Table
+	var t *routetable.Table
 	for i := range uint64(200) {
 		t = l.table(i+1, "a", fmt.Sprintf("a-%d", i+1))
 		c.Offer(t)
@@ -95,12 +96,12 @@ func restarted(s *suite) {
 	g.Start()
 	s.routes(g, "a", "a-1")
 	var hello atomic.Value
-	c = s.Control(PortConfig{Admit: func(_ context.Context, st service.GatewayState) (view.Epoch, error) {
+	c = s.Control(PortConfig{Admit: func(_ context.Context, st routing.GatewayState) (view.Epoch, error) {
 		hello.Store(st)
 		return view.Epoch(l), nil
 	}})
 	Await(s.T, c, "g is connected again", func(m states) bool { return m["g"].Connected })
-	st := hello.Load().(service.GatewayState)
+	st := hello.Load().(routing.GatewayState)
 	if st.Serves != t.Version || st.Keeps != t.Version || st.Epoch != view.Epoch(l) || st.Session == session {
 		s.Errorf("it said of itself: %+v", st)
 	}
@@ -174,7 +175,7 @@ func olderEpoch(s *suite) {
 	s.settled(c, "g", one.Version)
 	c.Close()
 	var shown atomic.Int32
-	c = s.Control(PortConfig{Admit: func(_ context.Context, st service.GatewayState) (view.Epoch, error) {
+	c = s.Control(PortConfig{Admit: func(_ context.Context, st routing.GatewayState) (view.Epoch, error) {
 		if st.Epoch == view.Epoch(l) {
 			shown.Add(1)
 		}
@@ -320,8 +321,8 @@ func tampered(s *suite) {
 	c.Offer(t)
 	s.settled(c, "g", t.Version)
 	g.Stop()
-	g.Tamper("a", func(r view.Route) view.Route {
-		r.Splits = []view.Split{{Revision: "a-9", Percent: 100, Group: "a-9", Allowed: []string{"a-9"}}}
+	g.Tamper("a", func(r routetable.Route) routetable.Route {
+		r.Splits = []routetable.Split{{Revision: "a-9", Percent: 100, Group: "a-9", Allowed: []string{"a-9"}}}
 		return r
 	})
 	g.Start()

@@ -19,10 +19,10 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/resolver"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // realWorld joins the stream's server and the resolver's holder over gRPC on
@@ -160,7 +160,7 @@ func (g *realGateway) Stop() {
 	g.ran = nil
 }
 
-func (g *realGateway) objection(r view.Route) error {
+func (g *realGateway) objection(r routetable.Route) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if reason, ok := g.refuse[r.Service]; ok {
@@ -179,18 +179,18 @@ func (g *realGateway) Refuse(service, reason string) {
 	g.refuse[service] = reason
 }
 
-func (g *realGateway) Table() *view.Table                { return g.holder.Table() }
+func (g *realGateway) Table() *routetable.Table          { return g.holder.Table() }
 func (g *realGateway) Cut()                              { g.relay.Cut() }
 func (g *realGateway) Heal()                             { g.relay.Heal() }
 func (g *realGateway) Goodbye(ctx context.Context) error { return g.holder.Goodbye(ctx) }
 
 // Tamper edits the file as whoever knows its format would.
-func (g *realGateway) Tamper(service string, edit func(view.Route) view.Route) {
+func (g *realGateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
 	path := filepath.Join(g.dir, "routes")
 	content, err := os.ReadFile(path)
 	g.must(err)
 	head, body, _ := bytes.Cut(content, []byte("\n"))
-	var s view.Snapshot
+	var s routetable.Snapshot
 	g.must(json.Unmarshal(body, &s))
 	for i, r := range s.Routes {
 		if r.Service == service {

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // rooms are the waiting rooms of one service at one simulated gateway: the
@@ -15,8 +15,8 @@ import (
 type rooms struct {
 	c        *Caller
 	gateway  string
-	by       *view.Table // that governs
-	route    view.Route
+	by       *routetable.Table // that governs
+	route    routetable.Route
 	chooser  *dispatch.Chooser
 	queues   map[string]*dispatch.Queue // :: group → room
 	leased   []*ask
@@ -48,7 +48,7 @@ func (r *rooms) queue(group string) *dispatch.Queue {
 }
 
 // govern puts the table in force, if it is another one.
-func (r *rooms) govern(t *view.Table) {
+func (r *rooms) govern(t *routetable.Table) {
 	if t == nil || t == r.by {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -71,12 +72,12 @@ func (s *Sim) Gateway(name string) *Gateway {
 
 // MayRoute returns every table that some gateway routes by now, or would route
 // by if it were restarted now.
-func (s *Sim) MayRoute() []*view.Table {
+func (s *Sim) MayRoute() []*routetable.Table {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []*view.Table
+	var out []*routetable.Table
 	for _, g := range s.gateways {
-		for _, h := range []*view.Held{g.held, g.kept} {
+		for _, h := range []*routetable.Held{g.held, g.kept} {
 			if t := h.Serving(); t != nil && !slices.Contains(out, t) {
 				out = append(out, t)
 			}

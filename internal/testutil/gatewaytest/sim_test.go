@@ -8,23 +8,24 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func epoch(n uint64) view.Epoch { return view.Epoch{Incarnation: "i", Number: n, Nonce: "n"} }
 
-func table(e view.Epoch, counter uint64, revision string) *view.Table {
-	return view.NewTable(
+func table(e view.Epoch, counter uint64, revision string) *routetable.Table {
+	return routetable.NewTable(
 		view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}, e,
-		[]view.Route{{
+		[]routetable.Route{{
 			Service: "a", Sequence: counter, Hosts: []string{"a.localhost"},
-			Splits: []view.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}},
+			Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}},
 		}})
 }
 
-func revision(t *view.Table) string {
+func revision(t *routetable.Table) string {
 	r, ok := t.Route("a")
 	if !ok || len(r.Splits) == 0 {
 		return ""
@@ -42,7 +43,7 @@ func inBubble(t *testing.T, f func(t *testing.T, s *gatewaytest.Sim), names ...s
 	})
 }
 
-func state(t *testing.T, p gatewaytest.Port, name string) service.GatewayState {
+func state(t *testing.T, p gatewaytest.Port, name string) routing.GatewayState {
 	t.Helper()
 	for _, g := range p.States() {
 		if g.Name == name {
@@ -50,7 +51,7 @@ func state(t *testing.T, p gatewaytest.Port, name string) service.GatewayState {
 		}
 	}
 	t.Fatalf("gateway %s is not known", name)
-	return service.GatewayState{}
+	return routing.GatewayState{}
 }
 
 func TestALaggingGatewayTakesATableLate(t *testing.T) {
@@ -134,7 +135,7 @@ func TestARestartedGatewayRoutesByWhatItsDiskKept(t *testing.T) {
 func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var shown view.Epoch
-		old := s.Attach(gatewaytest.PortConfig{Admit: func(_ context.Context, g service.GatewayState) (view.Epoch, error) {
+		old := s.Attach(gatewaytest.PortConfig{Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
 			shown = g.Epoch
 			return epoch(1), nil
 		}})
@@ -162,7 +163,7 @@ func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 func TestAGatewayThatIsNotAdmittedIsSentNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var admit atomic.Bool
-		p := s.Attach(gatewaytest.PortConfig{Admit: func(context.Context, service.GatewayState) (view.Epoch, error) {
+		p := s.Attach(gatewaytest.PortConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
 			if !admit.Load() {
 				return view.Epoch{}, errors.New("the store does not answer")
 			}

@@ -5,7 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -28,13 +29,13 @@ type Control interface {
 
 // Subject is one gateway under test; *Gateway is one.
 type Subject interface {
-	Table() *view.Table
+	Table() *routetable.Table
 	Stop()
 	Start()
 	Cut()
 	Heal()
-	Tamper(service string, edit func(view.Route) view.Route) // called while it is stopped
-	FailKeeping(err error)                                   // its text need not be the one that is reported
+	Tamper(service string, edit func(routetable.Route) routetable.Route) // called while it is stopped
+	FailKeeping(err error)                                               // its text need not be the one that is reported
 	Refuse(service, reason string)
 	Goodbye(ctx context.Context) error
 }
@@ -78,7 +79,7 @@ type suite struct {
 }
 
 // Await waits until the states of a port are as they must be.
-func Await(t *testing.T, p Port, what string, ok func(states map[string]service.GatewayState) bool) {
+func Await(t *testing.T, p Port, what string, ok func(states map[string]routing.GatewayState) bool) {
 	t.Helper()
 	deadline := time.NewTimer(Patience)
 	defer deadline.Stop()
@@ -86,7 +87,7 @@ func Await(t *testing.T, p Port, what string, ok func(states map[string]service.
 	defer look.Stop()
 	for {
 		changed := p.Changed()
-		states := map[string]service.GatewayState{} // :: gateway name → state
+		states := map[string]routing.GatewayState{} // :: gateway name → state
 		for _, g := range p.States() {
 			states[g.Name] = g
 		}
@@ -105,7 +106,7 @@ func Await(t *testing.T, p Port, what string, ok func(states map[string]service.
 // settled waits until g serves and keeps v.
 func (s *suite) settled(p Port, g string, v view.Version) {
 	s.Helper()
-	Await(s.T, p, g+" serves and keeps "+v.String(), func(states map[string]service.GatewayState) bool {
+	Await(s.T, p, g+" serves and keeps "+v.String(), func(states map[string]routing.GatewayState) bool {
 		return states[g].Serves == v && states[g].Keeps == v && states[g].Connected
 	})
 }
@@ -125,18 +126,18 @@ func term(incarnation string, n uint64) leader {
 	return leader{Incarnation: incarnation, Number: n, Nonce: "nonce"}
 }
 
-func (l leader) admit(context.Context, service.GatewayState) (view.Epoch, error) {
+func (l leader) admit(context.Context, routing.GatewayState) (view.Epoch, error) {
 	return view.Epoch(l), nil
 }
 
 // table has each service at a revision: service, revision, service, revision.
-func (l leader) table(counter uint64, pairs ...string) *view.Table {
-	var routes []view.Route
+func (l leader) table(counter uint64, pairs ...string) *routetable.Table {
+	var routes []routetable.Route
 	for i := 0; i < len(pairs); i += 2 {
-		routes = append(routes, view.Route{
+		routes = append(routes, routetable.Route{
 			Service: pairs[i], Sequence: counter, Hosts: []string{pairs[i] + ".localhost"},
-			Splits: []view.Split{{Revision: pairs[i+1], Percent: 100, Group: pairs[i+1], Allowed: []string{pairs[i+1]}}},
+			Splits: []routetable.Split{{Revision: pairs[i+1], Percent: 100, Group: pairs[i+1], Allowed: []string{pairs[i+1]}}},
 		})
 	}
-	return view.NewTable(view.Version{Incarnation: l.Incarnation, Epoch: l.Number, Counter: counter}, view.Epoch(l), routes)
+	return routetable.NewTable(view.Version{Incarnation: l.Incarnation, Epoch: l.Number, Counter: counter}, view.Epoch(l), routes)
 }

@@ -13,12 +13,13 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
 // Check says of the first event that cannot follow those before it why not.
 // The events are a service's, oldest first. As many as are kept may be the end
 // of a longer history: then nothing is said of what began before it.
-func Check(events []service.Event) error {
+func Check(events []event.Event) error {
 	h := &history{deploys: map[string]*deploy{}, whole: len(events) < service.KeptEvents}
 	for i, e := range events {
 		if err := h.take(e); err != nil {
@@ -29,8 +30,8 @@ func Check(events []service.Event) error {
 }
 
 // Parse reads what `fairlead events NAME -o json` prints.
-func Parse(b []byte) ([]service.Event, error) {
-	var list struct{ Events []service.Event }
+func Parse(b []byte) ([]event.Event, error) {
+	var list struct{ Events []event.Event }
 	if err := json.Unmarshal(b, &list); err != nil {
 		return nil, fmt.Errorf("cannot read a history: %w", err)
 	}
@@ -70,7 +71,7 @@ var (
 	serves   = regexp.MustCompile(`(\S+) serves `)
 )
 
-func (h *history) take(e service.Event) error {
+func (h *history) take(e event.Event) error {
 	switch e.Kind {
 	case "desired":
 		if strings.HasPrefix(e.Text, "delete") {
@@ -105,7 +106,7 @@ func (h *history) take(e service.Event) error {
 }
 
 // needed takes that an operator is needed, or is no more.
-func (h *history) needed(e service.Event) error {
+func (h *history) needed(e event.Event) error {
 	ends := strings.HasPrefix(e.Text, "needs no operator any more")
 	if ends && h.whole && !h.needs {
 		return fmt.Errorf("an operator was not needed")
@@ -115,7 +116,7 @@ func (h *history) needed(e service.Event) error {
 }
 
 // of gives the deploy that the event is of; nil where it began before the history.
-func (h *history) of(e service.Event) (*deploy, error) {
+func (h *history) of(e event.Event) (*deploy, error) {
 	d := h.deploys[e.Revision]
 	switch {
 	case d == nil && h.whole:
@@ -134,7 +135,7 @@ func (h *history) of(e service.Event) (*deploy, error) {
 }
 
 // done takes a step that is done.
-func (h *history) done(e service.Event, kind, step, text string) error {
+func (h *history) done(e event.Event, kind, step, text string) error {
 	switch {
 	case kind == "deploy":
 		return h.deployed(e, slices.Index(steps[:], step), text)
@@ -146,7 +147,7 @@ func (h *history) done(e service.Event, kind, step, text string) error {
 	return nil
 }
 
-func (h *history) deployed(e service.Event, step int, text string) error {
+func (h *history) deployed(e event.Event, step int, text string) error {
 	if step == 0 {
 		return h.minted(e)
 	}
@@ -174,7 +175,7 @@ func (h *history) deployed(e service.Event, step int, text string) error {
 	return nil
 }
 
-func (h *history) minted(e service.Event) error {
+func (h *history) minted(e event.Event) error {
 	n, err := strconv.Atoi(e.Revision[strings.LastIndexByte(e.Revision, '-')+1:])
 	switch {
 	case err != nil:
@@ -192,7 +193,7 @@ func (h *history) minted(e service.Event) error {
 }
 
 // failed takes how an attempt ended.
-func (h *history) failed(e service.Event, kind, how string) error {
+func (h *history) failed(e event.Event, kind, how string) error {
 	if kind == "traffic" && how != "failed" {
 		h.routed = h.recorded // it is put back
 	}
@@ -214,7 +215,7 @@ func (h *history) failed(e service.Event, kind, how string) error {
 }
 
 // published takes a plan: it may lead to what is ready, and to what was finalized.
-func (h *history) published(e service.Event) error {
+func (h *history) published(e event.Event) error {
 	plan, ok := strings.CutPrefix(e.Text, "published: ")
 	if !ok {
 		return fmt.Errorf("it says nothing of what is published")
@@ -247,7 +248,7 @@ func (h *history) record(text string) {
 	h.routed = h.recorded
 }
 
-func (h *history) collected(e service.Event) error {
+func (h *history) collected(e event.Event) error {
 	switch d := h.deploys[e.Revision]; {
 	case d == nil && h.whole:
 		return fmt.Errorf("%s was never minted in this life of the service", e.Revision)

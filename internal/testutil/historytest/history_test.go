@@ -5,15 +5,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 )
 
 // log reads lines of: generation revision attempt kind | text. A dash is no revision.
-func log(t *testing.T, lines string) []service.Event {
-	var out []service.Event
+func log(t *testing.T, lines string) []event.Event {
+	var out []event.Event
 	for _, line := range strings.Split(strings.TrimSpace(lines), "\n") {
-		var e service.Event
+		var e event.Event
 		head, text, _ := strings.Cut(strings.TrimSpace(line), " | ")
 		if _, err := fmt.Sscanf(head, "%d %s %d %s", &e.Generation, &e.Revision, &e.Attempt, &e.Kind); err != nil {
 			t.Fatalf("%q: %v", line, err)

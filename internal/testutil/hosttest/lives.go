@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // of makes an assignment one of a life of its slot's name.
@@ -25,7 +26,7 @@ func anotherLifeReplaces(t *testing.T, f *fixture) {
 		t.Errorf("the instance is of life %q, want old", first.Minted)
 	}
 	f.assign(t, of("new", f.assignment(NeverListens, old.Slot)))
-	f.await(t, old.Slot, "process of the new life alone", func(list []service.Instance) bool {
+	f.await(t, old.Slot, "process of the new life alone", func(list []workload.Instance) bool {
 		return len(list) == 1 && list[0].ID != first.ID && list[0].Minted == "new" && list[0].Round == 0
 	})
 }
@@ -37,12 +38,12 @@ func exclusiveLifeWaits(t *testing.T, f *fixture) {
 	next := of("new", f.assignment(Serves, old.Slot))
 	next.Template.Handover = service.HandoverExclusive
 	f.assign(t, next)
-	f.await(t, old.Slot, "live process of the new life", func(list []service.Instance) bool {
-		run := slices.DeleteFunc(list, func(i service.Instance) bool { return i.State == service.InstanceExited })
+	f.await(t, old.Slot, "live process of the new life", func(list []workload.Instance) bool {
+		run := slices.DeleteFunc(list, func(i workload.Instance) bool { return i.State == workload.InstanceExited })
 		if len(run) > 1 {
 			t.Fatalf("two lives run at once: %+v", run)
 		}
-		return len(run) == 1 && run[0].Minted == "new" && run[0].State == service.InstanceLive
+		return len(run) == 1 && run[0].Minted == "new" && run[0].State == workload.InstanceLive
 	})
 }
 
@@ -53,12 +54,12 @@ func exclusiveReplacement(t *testing.T, f *fixture) {
 	f.awaitLive(t, a.Slot)
 	a.Round, a.Dwell = 1, time.Hour
 	f.assign(t, a)
-	f.await(t, a.Slot, "live replacement", func(list []service.Instance) bool {
-		run := slices.DeleteFunc(list, func(i service.Instance) bool { return i.State == service.InstanceExited })
+	f.await(t, a.Slot, "live replacement", func(list []workload.Instance) bool {
+		run := slices.DeleteFunc(list, func(i workload.Instance) bool { return i.State == workload.InstanceExited })
 		if len(run) > 1 {
 			t.Fatalf("old and new processes overlap: %+v", run)
 		}
-		return len(run) == 1 && run[0].Round == 1 && run[0].State == service.InstanceLive
+		return len(run) == 1 && run[0].Round == 1 && run[0].State == workload.InstanceLive
 	})
 }
 
@@ -88,7 +89,7 @@ func noIdentity(t *testing.T, f *fixture) {
 	f.assign(t, of("new", a))
 	f.assign(t, f.assignment(Serves, "hello-00001.1")) // what follows is seen after it
 	f.awaitLive(t, "hello-00001.1")
-	if list := f.instances(a.Slot); !slices.ContainsFunc(list, func(i service.Instance) bool { return i.ID == first.ID }) || len(list) != 1 {
+	if list := f.instances(a.Slot); !slices.ContainsFunc(list, func(i workload.Instance) bool { return i.ID == first.ID }) || len(list) != 1 {
 		t.Errorf("%s was replaced by %+v", first.ID, list)
 	}
 	f.stop(t, a.Slot) // names no life

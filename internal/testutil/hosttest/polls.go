@@ -5,13 +5,14 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // Polls is who hears what hosts tell gateways of their instances. It is called
 // under the Sim's lock, and must not call the Sim.
 type Polls interface {
 	// Offered says that a process is live, and that its slots for requests are free.
-	Offered(i service.Instance, group string)
+	Offered(i workload.Instance, group string)
 	// Withdrawn says that it takes no new request.
 	Withdrawn(instance string)
 	// Ended says that it is gone, and how long it was left to drain: negative
@@ -33,7 +34,7 @@ func (s *Sim) Poll(p Polls) {
 const drainEvery = 50 * time.Millisecond
 
 func (s *Sim) liveLocked(sl *simSlot, p *simProc) {
-	p.inst.State, p.inst.Detail, p.liveSince = service.InstanceLive, service.DetailAfter("", p.before), time.Now()
+	p.inst.State, p.inst.Detail, p.liveSince = workload.InstanceLive, service.DetailAfter("", p.before), time.Now()
 	if s.polls != nil {
 		s.polls.Offered(p.inst, sl.assignment.Group)
 	}
@@ -41,7 +42,7 @@ func (s *Sim) liveLocked(sl *simSlot, p *simProc) {
 
 func (s *Sim) retireLocked(h *simHost, sl *simSlot, p *simProc, drain time.Duration) {
 	p.retiring, p.retired = true, time.Now()
-	p.inst.State = service.InstanceDraining
+	p.inst.State = workload.InstanceDraining
 	p.liveSince = time.Time{}
 	if s.polls != nil {
 		s.polls.Withdrawn(p.inst.ID)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -44,7 +45,7 @@ func assignedBecomesLive(t *testing.T, f *fixture) {
 func liveForGrows(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Serves, "hello-00001.0"))
 	first := f.awaitLive(t, "hello-00001.0")
-	f.await(t, "hello-00001.0", "growing LiveFor", func(list []service.Instance) bool {
+	f.await(t, "hello-00001.0", "growing LiveFor", func(list []workload.Instance) bool {
 		return len(list) == 1 && list[0].LiveFor >= first.LiveFor+150*time.Millisecond
 	})
 }
@@ -77,8 +78,8 @@ func assignAfterStop(t *testing.T, f *fixture) {
 	first := f.awaitLive(t, a.Slot)
 	f.stop(t, a.Slot)
 	f.assign(t, a)
-	second := f.await(t, a.Slot, "another live instance", func(list []service.Instance) bool {
-		return len(list) == 1 && list[0].State == service.InstanceLive && list[0].ID != first.ID
+	second := f.await(t, a.Slot, "another live instance", func(list []workload.Instance) bool {
+		return len(list) == 1 && list[0].State == workload.InstanceLive && list[0].ID != first.ID
 	})[0]
 	if second.Restarts != 0 {
 		t.Errorf("a new assignment begins with %d restarts", second.Restarts)
@@ -140,30 +141,30 @@ func foreignAccepted(t *testing.T, f *fixture) {
 func exitsRestarts(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Exits, "hello-00001.0"))
 	seen := map[string]bool{}
-	f.await(t, "hello-00001.0", "third process", func(list []service.Instance) bool {
+	f.await(t, "hello-00001.0", "third process", func(list []workload.Instance) bool {
 		for _, in := range list {
 			seen[in.ID] = true
 			if in.LiveFor > 2*time.Second {
 				t.Errorf("instance %s is live for %v though it exits each 200 ms", in.ID, in.LiveFor)
 			}
 		}
-		return slices.ContainsFunc(list, func(in service.Instance) bool { return in.Restarts >= 2 })
+		return slices.ContainsFunc(list, func(in workload.Instance) bool { return in.Restarts >= 2 })
 	})
 	if len(seen) < 2 {
 		t.Errorf("three processes shared identities: %v", seen)
 	}
-	f.await(t, "hello-00001.0", "exited instance with its status", func(list []service.Instance) bool {
-		return slices.ContainsFunc(list, func(in service.Instance) bool {
-			return in.State == service.InstanceExited && in.ExitStatus == "exit status 3"
+	f.await(t, "hello-00001.0", "exited instance with its status", func(list []workload.Instance) bool {
+		return slices.ContainsFunc(list, func(in workload.Instance) bool {
+			return in.State == workload.InstanceExited && in.ExitStatus == "exit status 3"
 		})
 	})
 }
 
 func restartedSaysBefore(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Exits, "hello-00001.0"))
-	f.await(t, "hello-00001.0", "second process that says how the first ended", func(list []service.Instance) bool {
-		return slices.ContainsFunc(list, func(in service.Instance) bool {
-			return in.State != service.InstanceExited && strings.Contains(in.Detail, "the process before it ended with: exit status 3") &&
+	f.await(t, "hello-00001.0", "second process that says how the first ended", func(list []workload.Instance) bool {
+		return slices.ContainsFunc(list, func(in workload.Instance) bool {
+			return in.State != workload.InstanceExited && strings.Contains(in.Detail, "the process before it ended with: exit status 3") &&
 				strings.HasPrefix(in.Before, "exit status 3")
 		})
 	})
@@ -171,19 +172,19 @@ func restartedSaysBefore(t *testing.T, f *fixture) {
 
 func neverListens(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(NeverListens, "hello-00001.0"))
-	f.await(t, "hello-00001.0", "detail that names the port", func(list []service.Instance) bool {
+	f.await(t, "hello-00001.0", "detail that names the port", func(list []workload.Instance) bool {
 		if len(list) != 1 {
 			return false
 		}
 		_, port, _ := net.SplitHostPort(list[0].Address)
-		return list[0].State == service.InstanceStarting && strings.Contains(list[0].Detail, port)
+		return list[0].State == workload.InstanceStarting && strings.Contains(list[0].Detail, port)
 	})
 }
 
 func wrongPort(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(WrongPort, "hello-00001.0"))
-	f.await(t, "hello-00001.0", "detail that says where it listens", func(list []service.Instance) bool {
-		if len(list) != 1 || list[0].State != service.InstanceStarting {
+	f.await(t, "hello-00001.0", "detail that says where it listens", func(list []workload.Instance) bool {
+		if len(list) != 1 || list[0].State != workload.InstanceStarting {
 			return false
 		}
 		_, port, _ := net.SplitHostPort(list[0].Address)
@@ -198,12 +199,12 @@ func higherRound(t *testing.T, f *fixture) {
 	a.Round, a.Dwell = 1, 300*time.Millisecond
 	const transit = 100 * time.Millisecond // what is shown of LiveFor lags behind the host
 	f.assign(t, a)
-	f.await(t, a.Slot, "replacement alone", func(list []service.Instance) bool {
-		oldServes := slices.ContainsFunc(list, func(in service.Instance) bool {
-			return in.ID == first.ID && in.State == service.InstanceLive
+	f.await(t, a.Slot, "replacement alone", func(list []workload.Instance) bool {
+		oldServes := slices.ContainsFunc(list, func(in workload.Instance) bool {
+			return in.ID == first.ID && in.State == workload.InstanceLive
 		})
-		i := slices.IndexFunc(list, func(in service.Instance) bool { return in.Round == 1 })
-		if !oldServes && (i < 0 || list[i].State != service.InstanceLive || list[i].LiveFor < a.Dwell-transit) {
+		i := slices.IndexFunc(list, func(in workload.Instance) bool { return in.Round == 1 })
+		if !oldServes && (i < 0 || list[i].State != workload.InstanceLive || list[i].LiveFor < a.Dwell-transit) {
 			t.Fatalf("the old process was withdrawn before the new one had dwelt: %+v", list)
 		}
 		if len(list) > 2 {
@@ -261,7 +262,7 @@ func endedContext(t *testing.T, f *fixture) {
 }
 
 func crashAdopts(t *testing.T, f *fixture) {
-	var before []service.Instance
+	var before []workload.Instance
 	for i := range 2 {
 		slot := fmt.Sprintf("hello-00001.%d", i)
 		f.assign(t, f.assignment(Serves, slot))
@@ -270,8 +271,8 @@ func crashAdopts(t *testing.T, f *fixture) {
 	f.Crash(f.host)
 	f.Connect(f.host)
 	for _, was := range before {
-		now := f.await(t, was.Slot, "adopted instance", func(list []service.Instance) bool {
-			return len(list) == 1 && list[0].State == service.InstanceLive && list[0].Adopted
+		now := f.await(t, was.Slot, "adopted instance", func(list []workload.Instance) bool {
+			return len(list) == 1 && list[0].State == workload.InstanceLive && list[0].Adopted
 		})[0]
 		if now.ID != was.ID || now.Pid != was.Pid || now.Address != was.Address {
 			t.Errorf("adopted %+v, which was %+v", now, was)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -73,7 +74,7 @@ type Sim struct {
 }
 
 type simHost struct {
-	service.Host
+	workload.Host
 	fence     host.Fence
 	connected bool
 	running   bool // its process; instances live on without it
@@ -81,7 +82,7 @@ type simHost struct {
 	waiting   []func()
 	heard     time.Time
 	slots     map[string]*simSlot // :: slot → slot
-	shown     []service.Instance  // what was told, frozen when nothing passes
+	shown     []workload.Instance // what was told, frozen when nothing passes
 	knew      bool                // reported since it connected
 	forgotten bool                // not heard since the leader's process started
 	leaving   bool
@@ -90,7 +91,7 @@ type simHost struct {
 }
 
 // NewSim makes a fleet whose hosts are connected and run nothing.
-func NewSim(hosts ...service.Host) *Sim {
+func NewSim(hosts ...workload.Host) *Sim {
 	s := &Sim{
 		hosts:   map[string]*simHost{},
 		changed: make(chan struct{}),
@@ -136,21 +137,21 @@ func (s *Sim) Commands() []Command {
 }
 
 // States is part of the port.
-func (s *Sim) States() []service.HostState {
+func (s *Sim) States() []workload.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := make([]service.HostState, 0, len(s.hosts))
+	out := make([]workload.HostState, 0, len(s.hosts))
 	for _, h := range s.hosts {
 		if !h.forgotten {
 			out = append(out, h.state())
 		}
 	}
-	slices.SortFunc(out, func(a, b service.HostState) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b workload.HostState) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 
-func (h *simHost) state() service.HostState {
-	st := service.HostState{Host: h.Host, Connected: h.connected, Reported: h.knew, Leaving: h.leaving, Left: h.left, Refuses: h.full}
+func (h *simHost) state() workload.HostState {
+	st := workload.HostState{Host: h.Host, Connected: h.connected, Reported: h.knew, Leaving: h.leaving, Left: h.left, Refuses: h.full}
 	if !h.connected || h.hushed {
 		st.Silent = time.Since(h.heard)
 		st.Instances = slices.Clone(h.shown)
@@ -161,8 +162,8 @@ func (h *simHost) state() service.HostState {
 }
 
 // instances are all of the host's, as of now, ordered by identity.
-func (h *simHost) instances() []service.Instance {
-	var out []service.Instance
+func (h *simHost) instances() []workload.Instance {
+	var out []workload.Instance
 	for _, sl := range h.slots {
 		for _, p := range sl.procs {
 			out = append(out, p.now())
@@ -212,7 +213,7 @@ func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r serv
 	return s.do(ctx, Command{Epoch: e, Host: hostName, Kind: kind}, service.Assignment{}, func(h *simHost) {
 		if h.leaving {
 			for _, in := range h.instances() {
-				if r.Empty && in.State != service.InstanceExited {
+				if r.Empty && in.State != workload.InstanceExited {
 					s.torn = append(s.torn, in.ID)
 				}
 			}
@@ -289,6 +290,6 @@ func (s *Sim) obeyLocked(h *simHost, c Command, a service.Assignment, effect fun
 	return nil
 }
 
-func sortInstances(list []service.Instance) {
-	slices.SortFunc(list, func(a, b service.Instance) int { return strings.Compare(a.ID, b.ID) })
+func sortInstances(list []workload.Instance) {
+	slices.SortFunc(list, func(a, b workload.Instance) int { return strings.Compare(a.ID, b.ID) })
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -16,7 +17,7 @@ import (
 var epoch = view.Epoch{Incarnation: "world", Number: 7, Nonce: "leader"}
 
 func fleet() *hosttest.Sim {
-	return hosttest.NewSim(service.Host{Name: "alpha", Zone: "a"}, service.Host{Name: "beta", Zone: "b"})
+	return hosttest.NewSim(workload.Host{Name: "alpha", Zone: "a"}, workload.Host{Name: "beta", Zone: "b"})
 }
 
 func TestTheSimulatedFleetKeepsThePromisesOfThePort(t *testing.T) {
@@ -100,7 +101,7 @@ func TestADisconnectedHostShowsWhatItLastReported(t *testing.T) {
 		s.Kill(s.Running()[0].ID)
 		time.Sleep(3 * time.Second)
 		st := s.States()[0]
-		if st.Connected || st.Silent != 3*time.Second || st.Instances[0].State != service.InstanceLive {
+		if st.Connected || st.Silent != 3*time.Second || st.Instances[0].State != workload.InstanceLive {
 			t.Errorf("have %+v, want the live instance of 3 s ago", st)
 		}
 		s.Connect("alpha")

@@ -6,7 +6,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // simSlot is one slot: what is asked for, and at most two processes that run
@@ -22,7 +23,7 @@ type simSlot struct {
 }
 
 type simProc struct {
-	inst      service.Instance
+	inst      workload.Instance
 	does      Behaviour
 	template  service.Template
 	liveSince time.Time // zero means not live
@@ -32,15 +33,15 @@ type simProc struct {
 	timers    []*time.Timer
 }
 
-func (p *simProc) now() service.Instance {
+func (p *simProc) now() workload.Instance {
 	in := p.inst
-	if in.State == service.InstanceLive {
+	if in.State == workload.InstanceLive {
 		in.LiveFor = time.Since(p.liveSince)
 	}
 	return in
 }
 
-func (p *simProc) runs() bool { return p.inst.State != service.InstanceExited }
+func (p *simProc) runs() bool { return p.inst.State != workload.InstanceExited }
 
 func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	sl := h.slots[a.Slot]
@@ -48,7 +49,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 		sl = &simSlot{assignment: a}
 		h.slots[a.Slot] = sl
 	}
-	anew := sl.stopped || !view.SameLife(a.Minted, sl.assignment.Minted)
+	anew := sl.stopped || !routetable.SameLife(a.Minted, sl.assignment.Minted)
 	if a.Round > sl.assignment.Round || anew {
 		sl.restarts, sl.backoff = 0, 0
 	}
@@ -61,7 +62,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 
 func (s *Sim) stopLocked(h *simHost, st service.Stop) {
 	sl := h.slots[st.Slot]
-	if sl == nil || !view.SameLife(st.Minted, sl.assignment.Minted) {
+	if sl == nil || !routetable.SameLife(st.Minted, sl.assignment.Minted) {
 		return
 	}
 	sl.stopped, sl.drain = true, st.Drain
@@ -84,7 +85,7 @@ func (s *Sim) pumpLocked(h *simHost, sl *simSlot) {
 	alive := 0
 	exclusive := sl.assignment.Template.Handover == service.HandoverExclusive
 	for _, p := range slices.Clone(sl.procs) {
-		other := !view.SameLife(p.inst.Minted, sl.assignment.Minted)
+		other := !routetable.SameLife(p.inst.Minted, sl.assignment.Minted)
 		switch {
 		case !p.runs():
 			continue
@@ -105,7 +106,7 @@ func (s *Sim) pumpLocked(h *simHost, sl *simSlot) {
 		s.startLocked(h, sl)
 		return
 	}
-	if current == nil || old == nil || current.inst.State != service.InstanceLive {
+	if current == nil || old == nil || current.inst.State != workload.InstanceLive {
 		return
 	}
 	if wait := sl.assignment.Dwell - time.Since(current.liveSince); wait > 0 {
@@ -142,17 +143,17 @@ func (s *Sim) startLocked(h *simHost, sl *simSlot) {
 	s.minted++
 	a := sl.assignment
 	port := 20000 + s.minted%12000
-	p := &simProc{does: s.behave(h.Name, a), template: a.Template, inst: service.Instance{
+	p := &simProc{does: s.behave(h.Name, a), template: a.Template, inst: workload.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.minted), Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted,
 		Host: h.Name, Zone: h.Zone, Address: fmt.Sprintf("127.0.0.1:%d", port), Round: a.Round,
-		State: service.InstanceStarting, Pid: 1000 + s.minted, Restarts: sl.restarts,
+		State: workload.InstanceStarting, Pid: 1000 + s.minted, Restarts: sl.restarts,
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
 	if p.does.WrongPort != 0 {
 		p.inst.Detail = fmt.Sprintf("listens on 127.0.0.1:%d, not on its PORT %d", p.does.WrongPort, port)
 	}
 	if last := slices.IndexFunc(sl.procs, func(q *simProc) bool {
-		return !q.runs() && view.SameLife(q.inst.Minted, a.Minted)
+		return !q.runs() && routetable.SameLife(q.inst.Minted, a.Minted)
 	}); last >= 0 {
 		p.before = sl.procs[last].inst.Detail
 		p.inst.Before = p.before
@@ -176,7 +177,7 @@ func exitStatus(b Behaviour) string {
 
 func (s *Sim) becomeLiveLater(h *simHost, sl *simSlot, p *simProc) {
 	live := func() {
-		if p.inst.State == service.InstanceStarting {
+		if p.inst.State == workload.InstanceStarting {
 			s.liveLocked(sl, p)
 		}
 	}
@@ -204,7 +205,7 @@ func (s *Sim) later(h *simHost, sl *simSlot, p *simProc, d time.Duration, f func
 
 // exitLocked ends a process and, where one is still wanted, has the next one follow.
 func (s *Sim) exitLocked(h *simHost, sl *simSlot, p *simProc, status string) {
-	p.inst.State, p.inst.ExitStatus, p.inst.Detail = service.InstanceExited, status, status
+	p.inst.State, p.inst.ExitStatus, p.inst.Detail = workload.InstanceExited, status, status
 	p.inst.HostError = p.does.HostError
 	for _, t := range p.timers {
 		t.Stop()

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // What happens to a simulated fleet. An unknown host or instance is ignored.
@@ -119,13 +119,13 @@ func (s *Sim) Kill(instance string) {
 }
 
 // Running returns the instances that really run now, connected or not, ordered by identity.
-func (s *Sim) Running() []service.Instance {
+func (s *Sim) Running() []workload.Instance {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []service.Instance
+	var out []workload.Instance
 	for _, h := range s.hosts {
 		for _, in := range h.instances() {
-			if in.State != service.InstanceExited {
+			if in.State != workload.InstanceExited {
 				out = append(out, in)
 			}
 		}
@@ -155,7 +155,7 @@ func (h *simHost) adopt() {
 		for _, p := range sl.procs {
 			p.inst.Adopted = true
 			p.retiring = false
-			if p.inst.State == service.InstanceLive {
+			if p.inst.State == workload.InstanceLive {
 				p.liveSince = time.Now()
 			}
 		}

@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Hosts is the port under test.
 type Hosts interface {
-	States() []service.HostState
+	States() []workload.HostState
 	Changed() <-chan struct{}
 	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
 	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
@@ -115,8 +116,8 @@ func (f *fixture) stop(t *testing.T, slot string) {
 }
 
 // instances of one slot, as the states have them now.
-func (f *fixture) instances(slot string) []service.Instance {
-	var out []service.Instance
+func (f *fixture) instances(slot string) []workload.Instance {
+	var out []workload.Instance
 	for _, st := range f.Hosts.States() {
 		for _, in := range st.Instances {
 			if st.Name == f.host && in.Slot == slot {
@@ -132,7 +133,7 @@ const patience = 30 * time.Second
 
 // await returns the slot's instances once they satisfy ok. It looks at every
 // change, and every 20 ms besides, because LiveFor grows without one.
-func (f *fixture) await(t *testing.T, slot, what string, ok func([]service.Instance) bool) []service.Instance {
+func (f *fixture) await(t *testing.T, slot, what string, ok func([]workload.Instance) bool) []workload.Instance {
 	t.Helper()
 	deadline := time.Now().Add(patience)
 	for {
@@ -153,14 +154,14 @@ func (f *fixture) await(t *testing.T, slot, what string, ok func([]service.Insta
 	}
 }
 
-func (f *fixture) awaitLive(t *testing.T, slot string) service.Instance {
+func (f *fixture) awaitLive(t *testing.T, slot string) workload.Instance {
 	t.Helper()
-	return f.await(t, slot, "one live instance", func(list []service.Instance) bool {
-		return len(list) == 1 && list[0].State == service.InstanceLive
+	return f.await(t, slot, "one live instance", func(list []workload.Instance) bool {
+		return len(list) == 1 && list[0].State == workload.InstanceLive
 	})[0]
 }
 
 func (f *fixture) awaitNone(t *testing.T, slot string) {
 	t.Helper()
-	f.await(t, slot, "empty slot", func(list []service.Instance) bool { return len(list) == 0 })
+	f.await(t, slot, "empty slot", func(list []workload.Instance) bool { return len(list) == 0 })
 }

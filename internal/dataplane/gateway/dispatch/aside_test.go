@@ -6,15 +6,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/view"
 	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // fleet is a queue with so many instances of one allowed revision.
 func fleet(n int) *dispatch.Queue {
 	q := dispatch.NewQueue()
-	q.Govern(&dispatch.Rules{Open: true, Splits: []view.Split{{Group: "g", Percent: 100, Allowed: []string{"r"}}}, MaxWaiting: 10})
+	q.Govern(&dispatch.Rules{Open: true, Splits: []routetable.Split{{Group: "g", Percent: 100, Allowed: []string{"r"}}}, MaxWaiting: 10})
 	for i := range n {
 		q.Offer(fmt.Sprintf("i%d", i), "r", "", 4)
 	}

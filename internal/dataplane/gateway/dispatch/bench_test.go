@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func benchQueue(instances, credits int) *dispatch.Queue {
 	q := dispatch.NewQueue()
 	q.SetRandom(rand.NewPCG(1, 1))
-	q.Govern(&dispatch.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []view.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Open: true})
+	q.Govern(&dispatch.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []routetable.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Open: true})
 	for i := range instances {
 		q.Offer(fmt.Sprintf("i%03d", i), "r", "", credits)
 	}

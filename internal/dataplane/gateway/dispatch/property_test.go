@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/view"
 	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // ledger is a host's account of the credits it granted.
@@ -97,10 +99,10 @@ func (l *ledger) newView() {
 func (l *ledger) newTable() {
 	l.counter++
 	v := view.Version{Incarnation: "7f", Epoch: 1, Counter: l.counter}
-	route := view.Route{Service: "hello", Limits: view.Limits{MaxWaiting: rapid.IntRange(1, 4).Draw(l.t, "max")}}
+	route := routetable.Route{Service: "hello", Limits: routetable.Limits{MaxWaiting: rapid.IntRange(1, 4).Draw(l.t, "max")}}
 	for _, g := range groups {
 		if rapid.Bool().Draw(l.t, "routed") {
-			route.Splits = append(route.Splits, view.Split{
+			route.Splits = append(route.Splits, routetable.Split{
 				Group: g, Percent: rapid.SampledFrom([]int{0, 50, 100}).Draw(l.t, "percent"),
 				Allowed: []string{rapid.SampledFrom(revisions).Draw(l.t, "allowed")},
 				Minted:  []string{rapid.SampledFrom(lives).Draw(l.t, "life")},

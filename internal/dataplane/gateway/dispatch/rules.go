@@ -3,6 +3,7 @@ package dispatch
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -18,7 +19,7 @@ type Rules struct {
 	Text string
 	// Splits that name the group: who may lease is allowed by each of them, and
 	// what waits does not say which split it came by.
-	Splits []view.Split
+	Splits []routetable.Split
 	// Hold lets nobody lease.
 	Hold bool
 	// MaxWaiting bounds newcomers; never zero.
@@ -28,15 +29,15 @@ type Rules struct {
 	// Tags are those that lead here.
 	Tags []string
 	// Revoked slots receive no leases.
-	Revoked []view.SlotRange
+	Revoked []routetable.SlotRange
 }
 
 // Allows says that instances of a revision, of one life of its name, may lease.
 func (r *Rules) Allows(revision, minted string) bool {
-	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s view.Split) bool { return !s.Allows(revision, minted) })
+	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !s.Allows(revision, minted) })
 }
 
-func (r *Rules) revokes(slot string) bool { return view.Route{Revoked: r.Revoked}.Revokes(slot) }
+func (r *Rules) revokes(slot string) bool { return routetable.Route{Revoked: r.Revoked}.Revokes(slot) }
 
 // Admits says whether a request that was chosen by tag (empty: by share) may
 // wait here.
@@ -51,7 +52,7 @@ func (r *Rules) Admits(tag string) bool {
 // has none. Where splits that share a group allow different revisions, only
 // those that all of them allow may lease: what waits there does not say which
 // split it came by. A group that any split holds is leased from by nobody.
-func RulesOf(v view.Version, route view.Route) map[string]*Rules {
+func RulesOf(v view.Version, route routetable.Route) map[string]*Rules {
 	out := map[string]*Rules{} // :: group → rules
 	if route.Deleted {
 		return out
@@ -62,7 +63,7 @@ func RulesOf(v view.Version, route view.Route) map[string]*Rules {
 		if r == nil {
 			r = &Rules{Table: v, Text: text, MaxWaiting: route.Limits.MaxWaiting, Revoked: route.Revoked}
 			if r.MaxWaiting <= 0 {
-				r.MaxWaiting = view.DefaultMaxWaiting
+				r.MaxWaiting = routetable.DefaultMaxWaiting
 			}
 			out[s.Group] = r
 		}
@@ -84,7 +85,7 @@ type Chooser struct {
 }
 
 // NewChooser prepares a route's splits.
-func NewChooser(splits []view.Split) *Chooser {
+func NewChooser(splits []routetable.Split) *Chooser {
 	c := &Chooser{tags: map[string]int{}}
 	for i, s := range splits {
 		if s.Percent > 0 {

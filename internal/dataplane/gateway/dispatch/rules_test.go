@@ -3,13 +3,15 @@ package dispatch_test
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/view"
 	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestTheChoiceFollowsThePercents(t *testing.T) {
-	c := dispatch.NewChooser([]view.Split{{Percent: 90}, {Percent: 0, Tag: "try"}, {Percent: 10}})
+	c := dispatch.NewChooser([]routetable.Split{{Percent: 90}, {Percent: 0, Tag: "try"}, {Percent: 10}})
 	var n [3]int
 	for i := range 10_000 {
 		n[c.Choose("", uint32(uint64(i)<<32/10_000))]++
@@ -31,7 +33,7 @@ func TestTheChoiceFollowsThePercents(t *testing.T) {
 func TestADrawNeverLeadsToASplitWithoutTraffic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := rapid.IntRange(0, 100).Draw(t, "percent")
-		splits := []view.Split{{Percent: a}, {Percent: 0}, {Percent: 100 - a}}
+		splits := []routetable.Split{{Percent: a}, {Percent: 0}, {Percent: 100 - a}}
 		i := dispatch.NewChooser(splits).Choose("", rapid.Uint32().Draw(t, "draw"))
 		if i < 0 || splits[i].Percent == 0 {
 			t.Fatalf("led to split %d", i)
@@ -40,20 +42,20 @@ func TestADrawNeverLeadsToASplitWithoutTraffic(t *testing.T) {
 }
 
 func TestSplitsThatShareAGroupGiveLeasesOnlyToWhatAllOfThemAllow(t *testing.T) {
-	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, view.Route{Splits: []view.Split{
+	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "c"}},
 	}})["g"]
 	if r.Allows("a", "") || !r.Allows("b", "") || r.Allows("c", "") || !r.Open || !r.Admits("t") {
 		t.Errorf("the rules are %+v", r)
 	}
-	if n := len(dispatch.RulesOf(view.Version{}, view.Route{Deleted: true, Splits: []view.Split{{Group: "g"}}})); n != 0 {
+	if n := len(dispatch.RulesOf(view.Version{}, routetable.Route{Deleted: true, Splits: []routetable.Split{{Group: "g"}}})); n != 0 {
 		t.Errorf("a deleted route has rules for %d groups", n)
 	}
 }
 
 func TestSplitsThatShareAGroupGiveLeasesOnlyToTheLifeThatAllOfThemAllow(t *testing.T) {
-	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, view.Route{Splits: []view.Split{
+	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, Minted: []string{"", "2"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "a"}, Minted: []string{"2"}},
 	}})["g"]
@@ -63,7 +65,7 @@ func TestSplitsThatShareAGroupGiveLeasesOnlyToTheLifeThatAllOfThemAllow(t *testi
 }
 
 func TestAGroupThatIsHeldIsLeasedFromByNobodyAndWhatComesWaits(t *testing.T) {
-	route := view.Route{Splits: []view.Split{
+	route := routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"b"}, Hold: true},
 		{Group: "g", Tag: "t", Allowed: []string{"b"}},
 	}}

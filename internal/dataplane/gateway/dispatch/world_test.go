@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,7 +18,7 @@ import (
 type world struct {
 	now     time.Duration
 	chooser *dispatch.Chooser
-	splits  []view.Split
+	splits  []routetable.Split
 	rooms   map[string]*dispatch.Queue    // :: group → room
 	group   map[string]string             // :: instance → group
 	asks    map[string]*dispatch.Request  // :: request → its place
@@ -107,7 +108,7 @@ func (w *world) table(f []string) error {
 	if err != nil {
 		return err
 	}
-	route := view.Route{Service: "hello"}
+	route := routetable.Route{Service: "hello"}
 	for _, a := range f[1:] {
 		name, val, _ := strings.Cut(a, "=")
 		if name == "max" {
@@ -122,7 +123,7 @@ func (w *world) table(f []string) error {
 		if err != nil {
 			return err
 		}
-		s := view.Split{Percent: percent, Group: name, Tag: p[2]}
+		s := routetable.Split{Percent: percent, Group: name, Tag: p[2]}
 		for _, who := range strings.Split(p[1], ",") {
 			revision, minted, _ := strings.Cut(who, "@")
 			s.Allowed, s.Minted = append(s.Allowed, revision), append(s.Minted, minted)
@@ -133,7 +134,7 @@ func (w *world) table(f []string) error {
 	return nil
 }
 
-func (w *world) apply(v view.Version, route view.Route) {
+func (w *world) apply(v view.Version, route routetable.Route) {
 	w.splits, w.chooser = route.Splits, dispatch.NewChooser(route.Splits)
 	rules := dispatch.RulesOf(v, route)
 	for g := range rules {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -30,7 +31,7 @@ type callers struct {
 type picker struct {
 	name  string
 	after time.Duration // it takes a view so long after its publication
-	held  *view.HeldService
+	held  *viewcache.HeldService
 }
 
 func newCallers(w *world) *callers {

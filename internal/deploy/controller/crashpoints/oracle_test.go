@@ -10,6 +10,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -35,12 +38,12 @@ func (w *world) routedAlone(stop service.Stop) string {
 	revision, live := "", 0
 	running := w.hosts.Running()
 	for _, i := range running {
-		if i.Slot == stop.Slot && view.SameLife(i.Minted, stop.Minted) {
+		if i.Slot == stop.Slot && routetable.SameLife(i.Minted, stop.Minted) {
 			revision = i.Revision
 		}
 	}
 	for _, i := range running {
-		if i.Revision == revision && i.Slot != stop.Slot && i.State == service.InstanceLive {
+		if i.Revision == revision && i.Slot != stop.Slot && i.State == workload.InstanceLive {
 			live++
 		}
 	}
@@ -55,8 +58,8 @@ func (w *world) routedAlone(stop service.Stop) string {
 	return ""
 }
 
-func routes(r view.Route, revision string) bool {
-	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s view.Split) bool {
+func routes(r routetable.Route, revision string) bool {
+	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s routetable.Split) bool {
 		return !s.Hold && slices.Contains(s.Allowed, revision)
 	})
 }
@@ -88,7 +91,7 @@ func (w *world) watch(o operation) {
 func (w *world) amiss(o operation) string {
 	live, running := map[string]bool{}, map[string]bool{}
 	for _, i := range w.hosts.Running() {
-		live[i.Revision] = live[i.Revision] || i.State == service.InstanceLive
+		live[i.Revision] = live[i.Revision] || i.State == workload.InstanceLive
 		running[fmt.Sprint(i.Revision, " restart ", i.Round)] = true
 	}
 	if o.exclusive && len(running) > 1 {
@@ -176,7 +179,7 @@ func (w *world) disagrees(ctx context.Context) string {
 	if lead == "" || p.Plan.Deleted {
 		return ""
 	}
-	plans := map[string]view.Route{"the store": p.Plan}
+	plans := map[string]routetable.Route{"the store": p.Plan}
 	for _, g := range []string{"g1", "g2"} {
 		if t := w.gateways.Gateway(g).Table(); t != nil && !w.cut && !w.unheard[g] {
 			plans["gateway "+g], _ = t.Route(name)
@@ -269,7 +272,7 @@ func (w *world) wrongRoutes(f facts, e expected) string {
 	}
 	for _, g := range e.heard() {
 		route, _ := w.gateways.Gateway(g).Table().Route(name)
-		if !service.SamePlan(route, f.routes.Plan) {
+		if !routetable.SamePlan(route, f.routes.Plan) {
 			return fmt.Sprintf("gateway %s routes by %s, published is %s", g, service.PlanText(route), service.PlanText(f.routes.Plan))
 		}
 	}
@@ -282,7 +285,7 @@ func (w *world) wrongProcesses(f facts, e expected) string {
 	live, total := map[string]int{}, 0
 	for _, i := range w.hosts.Running() {
 		total++
-		if i.State == service.InstanceLive {
+		if i.State == workload.InstanceLive {
 			live[f.release(i.Revision)]++
 		}
 	}
@@ -311,14 +314,14 @@ func (w *world) wrongProcesses(f facts, e expected) string {
 
 // history reads the service's events as they were committed.
 func (w *world) history() string {
-	docs, _, err := w.store.List(w.t.Context(), service.KindEvent)
+	docs, _, err := w.store.List(w.t.Context(), event.KindEvent)
 	if err != nil {
 		return err.Error()
 	}
 	slices.SortFunc(docs, func(a, b store.Document) int {
 		return cmp.Or(cmp.Compare(a.Version, b.Version), cmp.Compare(a.Name, b.Name))
 	})
-	events := make([]service.Event, len(docs))
+	events := make([]event.Event, len(docs))
 	for i, d := range docs {
 		w.decode(d, &events[i])
 	}

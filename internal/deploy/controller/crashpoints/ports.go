@@ -8,6 +8,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -99,13 +104,13 @@ func applied(a store.Apply) string {
 		switch w.Kind {
 		case service.KindGateway, service.KindHost, service.KindLeader:
 			continue
-		case service.KindEvent:
+		case event.KindEvent:
 			if !w.Delete {
 				continue
 			}
 		}
 		name := w.Kind + " " + normal(w.Name)
-		if w.Kind == service.KindTransition { // named by tick and handle
+		if w.Kind == engine.KindTransition { // named by tick and handle
 			name, _, _ = strings.Cut(name, ".")
 		}
 		if w.Delete {
@@ -164,10 +169,10 @@ func (l *Life) Hosts(h controller.Hosts) controller.Hosts {
 type wrappedHosts struct {
 	controller.Hosts
 	life    *Life
-	reports *reports[service.HostState]
+	reports *reports[workload.HostState]
 }
 
-func (w *wrappedHosts) States() []service.HostState {
+func (w *wrappedHosts) States() []workload.HostState {
 	if !w.life.reports {
 		return w.Hosts.States()
 	}
@@ -219,10 +224,10 @@ func (l *Life) Gateways(g controller.Gateways) controller.Gateways {
 type wrappedGateways struct {
 	controller.Gateways
 	life    *Life
-	reports *reports[service.GatewayState]
+	reports *reports[routing.GatewayState]
 }
 
-func (w *wrappedGateways) States() []service.GatewayState {
+func (w *wrappedGateways) States() []routing.GatewayState {
 	if !w.life.reports {
 		return w.Gateways.States()
 	}
@@ -230,7 +235,7 @@ func (w *wrappedGateways) States() []service.GatewayState {
 }
 
 // Offer does not wait: one that is late comes from elsewhere.
-func (w *wrappedGateways) Offer(t *view.Table) {
+func (w *wrappedGateways) Offer(t *routetable.Table) {
 	if w.life.Dead() {
 		return
 	}

@@ -8,7 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -117,17 +118,17 @@ func (r *reports[T]) show(states []T) []T {
 	return states
 }
 
-func newHostReports(l *Life) *reports[service.HostState] {
-	return &reports[service.HostState]{
-		life: l, told: map[string]*told[service.HostState]{},
-		of: func(h service.HostState) (string, string) {
+func newHostReports(l *Life) *reports[workload.HostState] {
+	return &reports[workload.HostState]{
+		life: l, told: map[string]*told[workload.HostState]{},
+		of: func(h workload.HostState) (string, string) {
 			var b strings.Builder
 			for _, i := range h.Instances {
 				fmt.Fprintf(&b, " %s:%s:%d:%d", i.Slot, i.State, i.Round, i.Restarts)
 			}
 			return "host " + h.Name, b.String()
 		},
-		age: func(h service.HostState, d time.Duration) service.HostState {
+		age: func(h workload.HostState, d time.Duration) workload.HostState {
 			h.Silent = max(h.Silent, d)
 			h.Instances = slices.Clone(h.Instances)
 			return h
@@ -135,13 +136,13 @@ func newHostReports(l *Life) *reports[service.HostState] {
 	}
 }
 
-func newGatewayReports(l *Life) *reports[service.GatewayState] {
-	return &reports[service.GatewayState]{
-		life: l, told: map[string]*told[service.GatewayState]{},
-		of: func(g service.GatewayState) (string, string) {
+func newGatewayReports(l *Life) *reports[routing.GatewayState] {
+	return &reports[routing.GatewayState]{
+		life: l, told: map[string]*told[routing.GatewayState]{},
+		of: func(g routing.GatewayState) (string, string) {
 			return "gateway " + g.Name, fmt.Sprint(g.Serves, g.Keeps, g.Refused)
 		},
-		age: func(g service.GatewayState, d time.Duration) service.GatewayState {
+		age: func(g routing.GatewayState, d time.Duration) routing.GatewayState {
 			g.Silent = max(g.Silent, d)
 			return g
 		},

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -57,8 +57,8 @@ func (r *Rules) names(a store.Apply) string {
 			b.WriteString("-")
 		}
 		b.WriteString(w.Kind + " " + w.Name)
-		var e service.Event
-		if w.Kind == service.KindEvent && json.Unmarshal(w.Body, &e) == nil {
+		var e event.Event
+		if w.Kind == event.KindEvent && json.Unmarshal(w.Body, &e) == nil {
 			b.WriteString(": " + e.Text)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
@@ -29,7 +30,7 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 	n := 0
 	apply := func(s store.Store) error {
 		n++
-		event := store.Write{Key: store.Key{Kind: service.KindEvent, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"text":"deploy routes: all"}`)}
+		event := store.Write{Key: store.Key{Kind: event.KindEvent, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"text":"deploy routes: all"}`)}
 		saga := store.Write{Key: store.Key{Kind: service.KindSaga, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{}`)}
 		_, err := s.Apply(t.Context(), store.Apply{ID: event.Key.Name, Writes: []store.Write{saga, event}})
 		return err

@@ -18,6 +18,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -89,7 +92,7 @@ type living struct {
 func newWorld(t *testing.T, s store.Store, points *crashpoints.Points, o operation) *world {
 	w := &world{
 		t: t, store: s, points: points, judged: o.judged, log: &record{}, over: make(chan struct{}),
-		hosts:    hosttest.NewSim(service.Host{Name: "a", Zone: "z1"}, service.Host{Name: "b", Zone: "z2"}),
+		hosts:    hosttest.NewSim(workload.Host{Name: "a", Zone: "z1"}, workload.Host{Name: "b", Zone: "z2"}),
 		gateways: gatewaytest.NewSim("g1", "g2"),
 	}
 	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{
@@ -126,7 +129,7 @@ func (w *world) start() {
 	w.lives++
 	made := make(chan struct{})
 	l.port = w.gateways.Attach(gatewaytest.PortConfig{
-		Admit: func(ctx context.Context, g service.GatewayState) (view.Epoch, error) {
+		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 			<-made
 			return l.AdmitGateway(ctx, g)
 		},
@@ -267,8 +270,8 @@ func (w *world) facts() facts {
 			f.sagas = append(f.sagas, r)
 		}
 		switch d.Kind {
-		case service.KindGateway, service.KindHost, service.KindLeader, service.KindRoutes, service.KindHandles:
-		case service.KindTransition: // stays until it is sealed into the bucket
+		case service.KindGateway, service.KindHost, service.KindLeader, service.KindRoutes, engine.KindHandles:
+		case engine.KindTransition: // stays until it is sealed into the bucket
 		default:
 			f.left++
 		}
@@ -302,7 +305,7 @@ func (w *world) state() string {
 	docs, _, _ := w.store.List(context.Background(), "")
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != service.KindEvent && d.Kind != service.KindLeader {
+		if d.Kind != event.KindEvent && d.Kind != service.KindLeader {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}
