@@ -1,3 +1,5 @@
+// Package viewcache holds a client's last-known-good view of a service and applies updates to it,
+// subject to epoch fencing and the shrink cap.
 package viewcache
 
 import (

@@ -1,3 +1,4 @@
+// Package servicepb converts deployment records to and from protobuf messages.
 package servicepb
 
 import (

@@ -53,7 +53,7 @@ func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
 			}
 			short, long := got.From(before), view.Between(before, &got.View)
 			if !reflect.DeepEqual(short, long) {
-				t.Fatalf("amended (%t): it tells %d endpoints that are otherwise, and %d are", ok, short, long)
+				t.Fatalf("amended (%t): diff = %v, want %v", ok, short, long)
 			}
 			if rapid.IntRange(0, 3).Draw(t, "published") > 0 {
 				before = &got.View

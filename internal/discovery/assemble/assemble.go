@@ -1,3 +1,5 @@
+// Package assemble builds a service's view from its route and its instances' verdicts, and
+// applies the fraction guard.
 package assemble
 
 import (

@@ -1,3 +1,5 @@
+// Package policy defines a service's discovery policy: its owner, zone preference, fraction
+// guard, slow start and allowed callers.
 package policy
 
 import (

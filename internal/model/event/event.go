@@ -1,3 +1,4 @@
+// Package event defines the entries of a service's event log.
 package event
 
 import "time"

@@ -1,3 +1,5 @@
+// Package fence tracks the highest leader epoch that a client has seen, so that the client can
+// reject updates from a former leader.
 package fence
 
 import (

@@ -1,3 +1,4 @@
+// Package naming validates service names, tags and host names.
 package naming
 
 import (

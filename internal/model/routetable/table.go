@@ -1,3 +1,5 @@
+// Package routetable defines the versioned table of routes that the deploy controller publishes,
+// and the rules by which a gateway applies and caches it.
 package routetable
 
 import (

@@ -1,3 +1,5 @@
+// Package workload defines the state that hosts report about themselves and their instances. Both
+// deploy and discovery consume these reports.
 package workload
 
 import (
