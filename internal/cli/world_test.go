@@ -430,7 +430,7 @@ func recorded(d service.Desired, c service.Catalog, latest string) service.Catal
 
 // revisionOf is the revision that the document asks for; empty when there is none.
 func (p *plane) revisionOf(d service.Desired) (string, error) {
-	docs, _, err := p.store.List(context.Background(), service.KindRevision)
+	docs, _, err := p.store.List(context.Background(), store.Query{Kind: service.KindRevision})
 	if err != nil {
 		return "", err
 	}

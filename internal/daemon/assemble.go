@@ -201,7 +201,7 @@ func (g gatewayReader) States() []routing.GatewayState {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	docs, _, err := g.c.store.List(ctx, service.KindGateway)
+	docs, _, err := g.c.store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
 		g.c.p.log.Warn("cannot list the gateways", "error", err)
 	}

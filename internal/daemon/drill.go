@@ -250,7 +250,7 @@ func (d *drills) record(ctx context.Context, x *drill.Drill, at time.Time) error
 		return fmt.Errorf("cannot encode a drill: %w", err)
 	}
 	writes := []store.Write{{Key: store.Key{Kind: service.KindDrill, Name: x.ID}, Any: true, Body: body}}
-	docs, _, err := d.c.store.List(ctx, service.KindDrill)
+	docs, _, err := d.c.store.List(ctx, store.Query{Kind: service.KindDrill})
 	if err != nil {
 		return err
 	}
@@ -267,7 +267,7 @@ func (d *drills) tell(ctx context.Context, x *drill.Drill, v drill.Verdict) {
 	if len(v.Against) > 0 {
 		text = fmt.Sprintf("a drill kept control away for %s: %s", x.Length, strings.Join(v.Against, "; "))
 	}
-	docs, _, err := d.c.store.List(ctx, service.KindDesired)
+	docs, _, err := d.c.store.List(ctx, store.Query{Kind: service.KindDesired})
 	var writes []store.Write
 	for _, doc := range docs {
 		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill", Text: text})

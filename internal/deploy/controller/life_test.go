@@ -108,7 +108,7 @@ func (r *rig) delete(name string) {
 
 // remains are the documents left of a service, its routes aside.
 func (r *rig) remains(name string) (n int) {
-	docs, _, _ := r.store.List(r.t.Context(), "")
+	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	for _, d := range docs {
 		if d.Kind == service.KindRoutes || d.Kind == service.KindLeader || d.Kind == service.KindGateway || d.Kind == service.KindHost {
 			continue

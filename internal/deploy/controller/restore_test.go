@@ -77,7 +77,7 @@ func (r *restoreRig) backup() *memory.Backend {
 		}
 	}
 	ctx, disk := r.t.Context(), memory.New(memory.Options{Incarnation: r.store.Incarnation()})
-	_, last, err := r.store.List(ctx, "")
+	_, last, err := r.store.List(ctx, store.Query{})
 	must(err)
 	w, err := r.store.Watch(ctx, 0)
 	must(err)

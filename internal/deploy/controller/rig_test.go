@@ -264,7 +264,7 @@ func get[T any](r *rig, kind, name string) (v T, found bool) {
 
 func list[T any](r *rig, kind, service string) []T {
 	r.t.Helper()
-	docs, _, err := r.store.List(r.t.Context(), kind)
+	docs, _, err := r.store.List(r.t.Context(), store.Query{Kind: kind})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -398,7 +398,7 @@ func (r *rig) watched(name, gateway string) (stop func()) {
 }
 
 func (r *rig) state() string {
-	docs, _, _ := r.store.List(r.t.Context(), "")
+	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
 		if d.Kind != event.KindEvent && d.Kind != service.KindLeader {

@@ -100,7 +100,7 @@ func (t *term) start(f func()) {
 // list fills the mirror, and returns a watcher of what comes after.
 func (t *term) list(ctx context.Context) (store.Watcher, error) {
 	for {
-		documents, sequence, err := t.c.cfg.Store.List(ctx, "")
+		documents, sequence, err := t.c.cfg.Store.List(ctx, store.Query{})
 		if err != nil {
 			return nil, fmt.Errorf("cannot list the store: %w", err)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // alarmed are the kinds of alarms in force, and those that the metric shows.
@@ -49,7 +50,7 @@ func (l *leading) alarmed(t *testing.T) string {
 // events of kind alarm, oldest first.
 func (r *rig) events() (out []string) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), event.KindEvent)
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: event.KindEvent})
 	if err != nil {
 		r.t.Fatal(err)
 	}

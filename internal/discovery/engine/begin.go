@@ -127,7 +127,7 @@ type had struct {
 
 // load reads the contracts, the recorded transitions and the rows.
 func (t *term) load(ctx context.Context) (h had, ok bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindTransition)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindTransition})
 	if err != nil {
 		t.log.Warn("cannot read the recorded transitions", "error", err)
 		return h, false
@@ -144,7 +144,7 @@ func (t *term) load(ctx context.Context) (h had, ok bool) {
 			h.recorded[x.Instance] = x
 		}
 	}
-	if h.trips, _, err = t.p.cfg.Store.List(ctx, KindGuard); err != nil {
+	if h.trips, _, err = t.p.cfg.Store.List(ctx, store.Query{Kind: KindGuard}); err != nil {
 		t.log.Warn("cannot read the trips of guards", "error", err)
 		return h, false
 	}

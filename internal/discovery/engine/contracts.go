@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // readContracts reads what services declare, where the store changed since. A
@@ -18,7 +19,7 @@ func (t *term) readContracts(ctx context.Context) bool {
 	if same {
 		return true
 	}
-	docs, _, err := t.p.cfg.Store.List(ctx, KindContract)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindContract})
 	if err != nil {
 		t.log.Warn("cannot read the contracts: those in force stay", "error", err)
 		return false

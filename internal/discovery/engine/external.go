@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // External is a service of somebody else's, as a person declared it: of its
@@ -33,7 +34,7 @@ func (t *term) readExternals(ctx context.Context) bool {
 	if same {
 		return true
 	}
-	docs, _, err := t.p.cfg.Store.List(ctx, KindExternal)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindExternal})
 	if err != nil {
 		t.log.Warn("cannot read the external services: those that are known stay", "error", err)
 		return false

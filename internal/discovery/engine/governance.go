@@ -6,12 +6,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // readPolicies reads what owners decided. Of one that cannot be read, that
 // which was in force stays: a service that was closed to some is not opened.
 func (t *term) readPolicies(ctx context.Context) (map[string]policy.Policy, bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindGovernance)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindGovernance})
 	if err != nil {
 		t.log.Warn("cannot read the policies: those in force stay", "error", err)
 		return nil, false

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing.T) {
@@ -68,7 +69,7 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		}
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		docs, _, err := r.store.List(context.Background(), KindGuard)
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindGuard})
 		if err != nil || len(docs) != 0 || len(third.ServiceAlarms("s")) != 0 || in(third) != 4 {
 			t.Errorf("after the trip: %v %v, alarms %v, %d served", docs, err, third.ServiceAlarms("s"), in(third))
 		}
@@ -90,7 +91,7 @@ func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)
 		}
-		docs, _, err := r.store.List(context.Background(), KindPolicy)
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindPolicy})
 		if err != nil || len(docs) != 1 {
 			t.Fatalf("%d changes, %v", len(docs), err)
 		}

@@ -175,7 +175,7 @@ func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
 
 func (r *rig) rows() (rows []registry.Instance, versions map[string]uint64) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), KindInstance)
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindInstance})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -201,7 +201,7 @@ func TestRowsAreWrittenWhenTheyChangeAndWithTheTransitionsOfTheSecond(t *testing
 		if len(rows) != 2 || !rows[0].EverReady || rows[0].Handle == rows[1].Handle {
 			t.Fatalf("the rows are %+v", rows)
 		}
-		docs, _, err := r.store.List(context.Background(), KindTransition)
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindTransition})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -258,7 +258,7 @@ func TestATerminatingInstanceIsNotInTheFirstViewOfATerm(t *testing.T) {
 func (r *rig) eraseAll(kinds ...string) {
 	r.t.Helper()
 	for _, kind := range kinds {
-		docs, _, err := r.store.List(context.Background(), kind)
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: kind})
 		if err != nil {
 			r.t.Fatal(err)
 		}

@@ -143,7 +143,7 @@ func (p *probing) sorted() []*proberMember {
 // loadProbers reads who there was, and who looked at what. Each has a while to
 // come back: until then its targets are its own.
 func (t *term) loadProbers(ctx context.Context) bool {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindProber)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindProber})
 	if err != nil {
 		t.log.Warn("cannot read the probers", "error", err)
 		return false

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -426,7 +427,7 @@ func TestWithoutAnyProberTheHostsWordSuffices(t *testing.T) {
 // recorded are the probers' records: :: prober → instances.
 func (f *fleet) recorded() (targets map[string]string, version uint64) {
 	f.t.Helper()
-	docs, _, err := f.store.List(f.t.Context(), KindProber)
+	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: KindProber})
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -790,7 +791,7 @@ func TestTheNumberOfAProberIsNeverGivenToAnother(t *testing.T) {
 		f.lead() // it knows what is recorded
 		f.look("p-new", "a")
 		f.after(5 * time.Second)
-		docs, _, err := f.store.List(t.Context(), KindProber)
+		docs, _, err := f.store.List(t.Context(), store.Query{Kind: KindProber})
 		if err != nil {
 			t.Fatal(err)
 		}

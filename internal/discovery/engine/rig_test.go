@@ -179,7 +179,7 @@ func (l *lead) Routes() ([]routetable.Route, uint64) {
 func (l *lead) RoutesChanged() <-chan struct{} { return nil }
 
 func (l *lead) Sequence(...string) uint64 {
-	_, at, err := l.store.List(context.Background(), KindContract)
+	_, at, err := l.store.List(context.Background(), store.Query{Kind: KindContract})
 	if err != nil {
 		return 0
 	}
@@ -295,7 +295,7 @@ func (r *rig) expect(l *leading, want string) {
 // history is what is recorded, oldest first.
 func (r *rig) history() (all []Record) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), KindTransition)
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindTransition})
 	if err != nil {
 		r.t.Fatal(err)
 	}

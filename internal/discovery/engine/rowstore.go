@@ -60,7 +60,7 @@ func (r *records) unstage(id string) {
 // readRows reads the rows that the store has, by handle. One that cannot be
 // read is passed over: its authority will name the instance again.
 func (t *term) readRows(ctx context.Context) (rows map[string]registry.Instance, ok bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindInstance)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindInstance})
 	if err != nil {
 		t.log.Warn("cannot read the registry's rows", "error", err)
 		return nil, false

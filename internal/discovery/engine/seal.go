@@ -119,7 +119,7 @@ func (t *term) sealRound(ctx context.Context) error {
 
 // policies are the recorded changes of policies: :: service → records, oldest first.
 func (t *term) policies(ctx context.Context) (map[string][]entry, error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindPolicy)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindPolicy})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
 	}

@@ -6,13 +6,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 const (
@@ -149,13 +149,13 @@ func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.P
 // recorded are a service's transitions, in the order of their ticks: those of
 // the store, and sealed ones since.
 func (t *term) recorded(ctx context.Context, name string, since time.Time) (all []Record, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindTransition)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindTransition, Prefix: name + "."})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
 	}
 	for _, d := range docs {
 		var x Record
-		if strings.HasPrefix(d.Name, name+".") && json.Unmarshal(d.Body, &x) == nil {
+		if json.Unmarshal(d.Body, &x) == nil {
 			all = append(all, x)
 		}
 	}
@@ -169,7 +169,7 @@ func (t *term) recorded(ctx context.Context, name string, since time.Time) (all 
 // earlier are the contracts that were in force before the present one, since
 // some time before the window: each until the second after it was replaced.
 func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (out []evaluate.Earlier, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, KindPolicy)
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindPolicy, Prefix: name + "."})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
 	}
@@ -178,7 +178,7 @@ func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (ou
 	t.mu.Unlock()
 	for _, d := range docs {
 		var p Policy
-		if !strings.HasPrefix(d.Name, name+".") || json.Unmarshal(d.Body, &p) != nil || p.Service != name || p.What != "contract" || len(p.Before) == 0 {
+		if json.Unmarshal(d.Body, &p) != nil || p.Service != name || p.What != "contract" || len(p.Before) == 0 {
 			continue
 		}
 		c := DefaultContract()

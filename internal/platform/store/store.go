@@ -106,9 +106,9 @@ type Guarantee struct {
 type Store interface {
 	// Get returns one document, or an error wrapping ErrNotFound.
 	Get(ctx context.Context, key Key) (Document, error)
-	// List returns all documents of the kind, ordered by name, and the
-	// sequence at which that list is true. An empty kind lists everything.
-	List(ctx context.Context, kind string) ([]Document, uint64, error)
+	// List returns the documents that match q, in bytewise order of kind and name, and the
+	// sequence of the snapshot they were read from. See [Query] for paging.
+	List(ctx context.Context, q Query) ([]Document, uint64, error)
 	Apply(ctx context.Context, a Apply) (Result, error)
 	// Watch starts after sequence from: commits with a greater sequence are
 	// given, each whole, in order, each once. A from below what is kept gives
@@ -144,7 +144,7 @@ var (
 	ErrReadOnly = errors.New("store is read-only")
 	ErrLocked   = errors.New("store is in use by another process")
 	ErrNewer    = errors.New("store was written by a newer program")
-	ErrInvalid  = errors.New("invalid apply")
+	ErrInvalid  = errors.New("invalid request")
 	// ErrGone: the files that the store has open are no longer those at their
 	// paths, so that what it writes would be lost with the process. It is
 	// final: no Apply is acknowledged any more, watchers end with it, and only

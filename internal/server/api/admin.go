@@ -65,7 +65,7 @@ func (a *API) mint(ctx context.Context, role identity.Role, name string, ttl tim
 
 // CollectTokens erases the records of tokens that ended a day ago or more.
 func (a *API) CollectTokens(ctx context.Context) error {
-	docs, _, err := a.Store.List(ctx, service.KindToken)
+	docs, _, err := a.Store.List(ctx, store.Query{Kind: service.KindToken})
 	if err != nil {
 		return err
 	}

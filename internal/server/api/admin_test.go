@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func (w *world) keystore() *identity.Keystore {
@@ -124,7 +125,7 @@ func TestTokensAreForHostsAndGatewaysAndEnd(t *testing.T) {
 		if err := w.api.CollectTokens(w.ctx); err != nil {
 			t.Fatal(err)
 		}
-		if docs, _, err := w.st.List(w.ctx, service.KindToken); err != nil || len(docs) != 0 {
+		if docs, _, err := w.st.List(w.ctx, store.Query{Kind: service.KindToken}); err != nil || len(docs) != 0 {
 			t.Errorf("left are %v, %v", docs, err)
 		}
 	})

@@ -60,7 +60,7 @@ func get[T any](ctx context.Context, st store.Store, kind, name string) (value T
 // list reads the documents of a kind whose names keep wants; nil keeps all.
 // One that cannot be read is left out: it stops nothing else.
 func list[T any](ctx context.Context, st store.Store, kind string, keep func(name string) bool) ([]T, uint64, error) {
-	docs, seq, err := st.List(ctx, kind)
+	docs, seq, err := st.List(ctx, store.Query{Kind: kind})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -79,7 +79,7 @@ func list[T any](ctx context.Context, st store.Store, kind string, keep func(nam
 
 // listWhole reads all documents of a kind, or fails at one that it cannot read.
 func listWhole[T any](ctx context.Context, st store.Store, kind string) ([]T, error) {
-	docs, _, err := st.List(ctx, kind)
+	docs, _, err := st.List(ctx, store.Query{Kind: kind})
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (a *API) noService(ctx context.Context, name string) error {
 		return errcode.New(errcode.NotFound, fmt.Sprintf("`fairlead instances %s` and `fairlead resolve %s` show it, `fairlead explain %s/INSTANCE` says more", name, name, name),
 			"service %q is not deployed here: its instances are registered by lease, or declared as a third party's", name)
 	}
-	docs, _, err := a.Store.List(ctx, service.KindDesired)
+	docs, _, err := a.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	if err != nil {
 		return err
 	}

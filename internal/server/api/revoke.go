@@ -162,7 +162,7 @@ var ErrRevocationsNotSaved = errors.New("cannot save revocations")
 // The store lacks some after it has been restored from a backup.
 func (a *API) SyncRevocations(ctx context.Context) error {
 	local, _ := a.Refusals.List() // before the store, so a concurrent revocation does not look lost
-	docs, _, err := a.Store.List(ctx, service.KindRevoked)
+	docs, _, err := a.Store.List(ctx, store.Query{Kind: service.KindRevoked})
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func readAll[T any](r *reader, kind string, keep func(name string) bool) []servi
 	if r.err != nil {
 		return nil
 	}
-	docs, sequence, err := r.api.Store.List(r.ctx, kind)
+	docs, sequence, err := r.api.Store.List(r.ctx, store.Query{Kind: kind})
 	if err != nil {
 		r.err = err
 		return nil

@@ -118,7 +118,7 @@ func (f *follower) snapshot(ctx context.Context) (uint64, error) {
 // read returns the sequence at which the sagas are true; the other documents
 // are as of then or later.
 func (f *follower) read(ctx context.Context) (uint64, error) {
-	docs, seq, err := f.api.Store.List(ctx, service.KindSaga)
+	docs, seq, err := f.api.Store.List(ctx, store.Query{Kind: service.KindSaga})
 	if err != nil {
 		return 0, err
 	}

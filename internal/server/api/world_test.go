@@ -201,7 +201,7 @@ func (w *world) must(m *fairleadv1.DeployRequest) *fairleadv1.DeployResponse {
 // everything is all that the store holds, to show that nothing changed.
 func (w *world) everything() string {
 	w.t.Helper()
-	docs, _, err := w.st.List(w.ctx, "")
+	docs, _, err := w.st.List(w.ctx, store.Query{})
 	if err != nil {
 		w.t.Fatal(err)
 	}

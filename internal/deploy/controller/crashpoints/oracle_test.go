@@ -314,7 +314,7 @@ func (w *world) wrongProcesses(f facts, e expected) string {
 
 // history reads the service's events as they were committed.
 func (w *world) history() string {
-	docs, _, err := w.store.List(w.t.Context(), event.KindEvent)
+	docs, _, err := w.store.List(w.t.Context(), store.Query{Kind: event.KindEvent})
 	if err != nil {
 		return err.Error()
 	}

@@ -140,9 +140,9 @@ func (w *wrappedStore) Get(ctx context.Context, k store.Key) (d store.Document, 
 	return d, err
 }
 
-func (w *wrappedStore) List(ctx context.Context, kind string) (list []store.Document, sequence uint64, err error) {
-	err = w.life.call("list "+kind, readFaults, func() error {
-		list, sequence, err = w.Store.List(ctx, kind)
+func (w *wrappedStore) List(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, err error) {
+	err = w.life.call("list "+q.Kind, readFaults, func() error {
+		list, sequence, err = w.Store.List(ctx, q)
 		return err
 	})
 	return list, sequence, err

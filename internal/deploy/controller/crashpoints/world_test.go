@@ -243,7 +243,7 @@ type facts struct {
 }
 
 func (w *world) facts() facts {
-	docs, sequence, err := w.store.List(w.t.Context(), "")
+	docs, sequence, err := w.store.List(w.t.Context(), store.Query{})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -302,7 +302,7 @@ func (w *world) must(what, why string) {
 }
 
 func (w *world) state() string {
-	docs, _, _ := w.store.List(context.Background(), "")
+	docs, _, _ := w.store.List(context.Background(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
 		if d.Kind != event.KindEvent && d.Kind != service.KindLeader {

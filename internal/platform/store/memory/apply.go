@@ -26,7 +26,10 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 }
 
 // List implements store.Store.
-func (s *Store) List(ctx context.Context, kind string) ([]store.Document, uint64, error) {
+func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	if err := q.Validate(); err != nil {
+		return nil, 0, err
+	}
 	if err := s.usable(ctx); err != nil {
 		return nil, 0, err
 	}
@@ -34,17 +37,23 @@ func (s *Store) List(ctx context.Context, kind string) ([]store.Document, uint64
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var list []store.Document
+	kind, from, to := q.Range()
 	for k, names := range b.documents {
-		if kind != "" && kind != k {
+		if q.Kind != "" && kind != k {
 			continue
 		}
 		for _, d := range names {
-			list = append(list, clone(d))
+			if q.Kind == "" || from <= d.Name && d.Name < to {
+				list = append(list, clone(d))
+			}
 		}
 	}
 	slices.SortFunc(list, func(x, y store.Document) int {
 		return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Name, y.Name))
 	})
+	if q.Limit > 0 {
+		list = list[:min(len(list), q.Limit)]
+	}
 	return list, b.sequence, nil
 }
 

@@ -109,7 +109,7 @@ func BenchmarkGet(b *testing.B) {
 func BenchmarkListOfTenThousand(b *testing.B) {
 	s := filled(b)
 	for b.Loop() {
-		if list, _, err := s.List(b.Context(), "thing"); err != nil || len(list) != 10_000 {
+		if list, _, err := s.List(b.Context(), store.Query{Kind: "thing"}); err != nil || len(list) != 10_000 {
 			b.Fatal(len(list), err)
 		}
 	}

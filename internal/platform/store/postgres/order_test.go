@@ -207,7 +207,7 @@ func TestWatchersOfTwoStoresThatWriteAtOnceNeverWaitForThePoll(t *testing.T) {
 	o.limits.poll = time.Hour
 	stores := []*Store{mustOpen(t, o), mustOpen(t, o)}
 	for round := range 100 {
-		_, from, err := stores[0].List(within(t), "none")
+		_, from, err := stores[0].List(within(t), store.Query{Kind: "none"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/storetest"
 )
 
@@ -41,7 +42,7 @@ func TestWritersInTwoProcessesOfWhichOneIsKilledLoseAndDoubleNothing(t *testing.
 	if err := steady.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	list, sequence, err := stores[0].List(within(t), "")
+	list, sequence, err := stores[0].List(within(t), store.Query{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +107,7 @@ func TestTwoProcessesThatContendForOneDocumentNeverBothWin(t *testing.T) {
 	for _, sequence := range won {
 		sequences[sequence] = true
 	}
-	list, _, err := mustOpen(t, o).List(within(t), "lease")
+	list, _, err := mustOpen(t, o).List(within(t), store.Query{Kind: "lease"})
 	if err != nil || len(list) != 1 || string(list[0].Body) != "200" || len(sequences) != 200 {
 		t.Fatalf("200 additions at %d sequences made %v: %v", len(sequences), list, err)
 	}

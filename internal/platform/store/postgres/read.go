@@ -63,25 +63,26 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 }
 
 // List implements store.Store.
-func (s *Store) List(ctx context.Context, kind string) ([]store.Document, uint64, error) {
+func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	if err := q.Validate(); err != nil {
+		return nil, 0, err
+	}
 	var list []store.Document
 	var sequence uint64
 	err := s.reading(ctx, func(ctx context.Context) (err error) {
-		list, sequence, err = s.list(ctx, kind)
+		list, sequence, err = s.list(ctx, q)
 		return err
 	})
 	if err != nil {
-		return nil, 0, fmt.Errorf("cannot list %q: %w", kind, err)
+		return nil, 0, fmt.Errorf("cannot list %q: %w", q.Kind, err)
 	}
 	return list, sequence, nil
 }
 
-func (s *Store) list(ctx context.Context, kind string) (list []store.Document, sequence uint64, _ error) {
-	query, args := s.queries.list, []any{kind}
-	if (store.Key{Kind: kind, Name: "any"}).Validate() != nil {
-		args[0] = "?" // no kind either, and without e.g. a NUL, which no query may carry
-	}
-	if kind == "" {
+func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, _ error) {
+	kind, from, to := q.Range()
+	query, args := s.queries.list, []any{kind, from, to, q.Limit}
+	if q.Kind == "" {
 		query, args = s.queries.listAll, nil
 	}
 	rows, err := s.pool.Query(ctx, query, args...)

@@ -43,7 +43,7 @@ func readsOnly(t *testing.T, s *Store) {
 	if a := <-applying(within(t), s, store.Apply{ID: "x", Writes: writing("a").Writes}); store.AsConflict(a.err) == nil {
 		t.Fatalf("a conflict: %v", a.err)
 	}
-	if list, _, err := s.List(within(t), ""); err != nil || len(list) != 1 {
+	if list, _, err := s.List(within(t), store.Query{}); err != nil || len(list) != 1 {
 		t.Fatalf("%v, %v", list, err)
 	}
 }
@@ -60,7 +60,7 @@ func TestAStandbyIsReadAndFollowedAndRefusesWrites(t *testing.T) {
 	if follower.Incarnation() != s.Incarnation() {
 		t.Fatal("another incarnation")
 	}
-	_, sequence, err := follower.List(within(t), "")
+	_, sequence, err := follower.List(within(t), store.Query{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -104,7 +104,7 @@ func TestWritersAndWatchersGoOnThroughRestartsAndCrashesOfTheServer(t *testing.T
 	eventually(t, "the writers get on", func() bool { return written.Load() >= goal || failed.Load() > 0 })
 	stop.Store(true)
 	writers.Wait()
-	list, sequence, err := one.List(within(t), "")
+	list, sequence, err := one.List(within(t), store.Query{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -232,7 +232,7 @@ func TestAStoreRestoredFromAnOlderCopyEndsItsWatchers(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	c := isDone(t, applying(within(t), s, writing("c")))
-	list, sequence, err := s.List(within(t), "")
+	list, sequence, err := s.List(within(t), store.Query{})
 	if err != nil || len(list) != 2 || sequence != c.Sequence {
 		t.Fatalf("%v at %d: %v", list, sequence, err)
 	}
@@ -255,7 +255,7 @@ func TestADatabaseThatWasExchangedIsRefused(t *testing.T) {
 	if a.err == nil || !strings.Contains(a.err.Error(), other.Incarnation()) {
 		t.Fatalf("got %v", a.err)
 	}
-	if list, _, err := other.List(within(t), ""); err != nil || len(list) != 0 {
+	if list, _, err := other.List(within(t), store.Query{}); err != nil || len(list) != 0 {
 		t.Fatalf("got %v, %v", list, err)
 	}
 }

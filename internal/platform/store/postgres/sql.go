@@ -90,7 +90,9 @@ func (q *queries) texts() map[*string]string {
 		// Each read is one statement, so that it sees one state.
 		&q.get: `SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`,
 		&q.list: `SELECT h.sequence, d.kind, d.name, d.version, d.body
-			FROM {s}.head h LEFT JOIN {s}.documents d ON d.kind = $1 ORDER BY d.kind, d.name`,
+			FROM {s}.head h LEFT JOIN (SELECT * FROM {s}.documents
+				WHERE kind = $1 AND name >= $2 AND name < $3 ORDER BY name LIMIT nullif($4::bigint, 0)
+			) d ON true ORDER BY d.name`,
 		&q.listAll: `SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN {s}.documents d ON true ORDER BY d.kind, d.name`,
 		&q.bounds: `SELECT sequence, floor FROM {s}.head`,

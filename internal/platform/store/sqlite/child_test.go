@@ -161,7 +161,7 @@ func writing(name string) store.Apply {
 
 // missing returns those names whose document is not there as it was written.
 func missing(s *Store, names []string) ([]string, error) {
-	list, _, err := s.List(context.Background(), "thing")
+	list, _, err := s.List(context.Background(), store.Query{Kind: "thing"})
 	if err != nil {
 		return nil, err
 	}

@@ -96,7 +96,7 @@ func TestADamagedFileIsSaidWithWhatToDoAndUnhealthy(t *testing.T) {
 	}
 	spoil(len(whole) / page / 2)
 	s = mustOpen(t, Options{Path: path})
-	_, _, err = s.List(t.Context(), "thing")
+	_, _, err = s.List(t.Context(), store.Query{Kind: "thing"})
 	said(err)
 	said(s.Health())
 	if err := s.Close(); err != nil {

@@ -64,7 +64,7 @@ func writeOnSlowDisk(s *Store) error {
 	if err != nil || r != (store.Result{Sequence: 1, Repeated: true}) {
 		return fmt.Errorf("repeated: got %+v, %w", r, err)
 	}
-	list, sequence, err := s.List(context.Background(), "thing")
+	list, sequence, err := s.List(context.Background(), store.Query{Kind: "thing"})
 	if err != nil || len(list) != 1 || sequence != 1 {
 		return fmt.Errorf("%d documents at %d: %w", len(list), sequence, err)
 	}

@@ -42,7 +42,7 @@ func TestWhatAnotherProgramWritesEndsTheWatchersSoThatTheyListAgain(t *testing.T
 	if _, err := w.Next(ctx); !errors.Is(err, store.ErrTooOld) {
 		t.Fatalf("after a foreign write: %v, want %v", err, store.ErrTooOld)
 	}
-	list, sequence, err := s.List(ctx, "thing")
+	list, sequence, err := s.List(ctx, store.Query{Kind: "thing"})
 	if err != nil || len(list) != 2 || string(list[0].Body) != `{"edited":true}` {
 		t.Fatalf("listing: %v, %v", list, err)
 	}

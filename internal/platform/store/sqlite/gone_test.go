@@ -58,7 +58,7 @@ func TestNothingIsAcknowledgedOnceTheFilesAreGoneAndReadingGoesOn(t *testing.T) 
 			if _, err := s.Watch(t.Context(), 1); !errors.Is(err, store.ErrGone) {
 				t.Fatalf("watching: got %v", err)
 			}
-			list, _, err := s.List(t.Context(), "thing")
+			list, _, err := s.List(t.Context(), store.Query{Kind: "thing"})
 			if err != nil || len(list) != 1 || list[0].Name != "before" {
 				t.Fatalf("reading: %v, %v", list, err)
 			}
@@ -214,7 +214,7 @@ func TestAStoreThatLostItsFolderLeavesItsSuccessorAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	s = mustOpen(t, Options{Path: path})
-	list, _, err := s.List(t.Context(), "thing")
+	list, _, err := s.List(t.Context(), store.Query{Kind: "thing"})
 	if err != nil || len(list) != 2 {
 		t.Fatalf("the successor has %v, %v", list, err)
 	}

@@ -225,7 +225,7 @@ func (d *fullDisk) ballast(held bool) {
 
 func (d *fullDisk) listed() {
 	d.Helper()
-	list, _, err := d.s.List(context.Background(), "thing")
+	list, _, err := d.s.List(context.Background(), store.Query{Kind: "thing"})
 	if err != nil {
 		d.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -13,8 +14,10 @@ import (
 const (
 	queryGet  = `SELECT version, body FROM documents WHERE kind = ? AND name = ?`
 	queryHead = `SELECT sequence, floor FROM head`
+	// The rowid condition proves that head has one row, so the index supplies the order.
 	queryList = `SELECT h.sequence, d.kind, d.name, d.version, d.body
-		FROM head h LEFT JOIN documents d ON d.kind = ? ORDER BY d.kind, d.name`
+		FROM head h LEFT JOIN documents d ON d.kind = ? AND d.name >= ? AND d.name < ?
+		WHERE h.rowid = (SELECT rowid FROM head) ORDER BY d.name LIMIT ?`
 	queryListAll = `SELECT h.sequence, d.kind, d.name, d.version, d.body
 		FROM head h LEFT JOIN documents d ORDER BY d.kind, d.name`
 )
@@ -36,21 +39,24 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 }
 
 // List implements store.Store.
-func (s *Store) List(ctx context.Context, kind string) ([]store.Document, uint64, error) {
+func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	if err := q.Validate(); err != nil {
+		return nil, 0, err
+	}
 	var list []store.Document
 	var sequence uint64
 	err := s.reading(ctx, func(e *engine) (err error) {
-		list, sequence, err = e.listKind(ctx, kind)
+		list, sequence, err = e.listKind(ctx, q)
 		return err
 	})
 	if err != nil {
-		return nil, 0, fmt.Errorf("cannot list %q: %w", kind, err)
+		return nil, 0, fmt.Errorf("cannot list %q: %w", q.Kind, err)
 	}
 	return list, sequence, nil
 }
 
-func (e *engine) listKind(ctx context.Context, kind string) (_ []store.Document, sequence uint64, err error) {
-	rows, err := e.queryList(ctx, kind)
+func (e *engine) listKind(ctx context.Context, q store.Query) (_ []store.Document, sequence uint64, err error) {
+	rows, err := e.queryList(ctx, q)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -71,9 +77,10 @@ func (e *engine) listKind(ctx context.Context, kind string) (_ []store.Document,
 	return list, sequence, rows.Err()
 }
 
-func (e *engine) queryList(ctx context.Context, kind string) (*sql.Rows, error) {
-	if kind == "" {
+func (e *engine) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {
+	if q.Kind == "" {
 		return e.listAll.QueryContext(ctx)
 	}
-	return e.list.QueryContext(ctx, kind)
+	kind, from, to := q.Range()
+	return e.list.QueryContext(ctx, kind, from, to, cmp.Or(q.Limit, -1))
 }

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // strace returns the path of strace, which records and injects system calls.
@@ -49,7 +51,7 @@ func TestAFailedCommitIsLookedUpAndItsAnswerIsTrue(t *testing.T) {
 			}
 			t.Logf("refused %d, unknown %d", refused, unknown)
 			s := mustOpen(t, Options{Path: path})
-			list, sequence, err := s.List(t.Context(), "thing")
+			list, sequence, err := s.List(t.Context(), store.Query{Kind: "thing"})
 			if err != nil || len(list) != 60 || sequence != 60 {
 				t.Fatalf("%d documents at %d, want each done once: %v", len(list), sequence, err)
 			}

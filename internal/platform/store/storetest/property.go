@@ -98,7 +98,7 @@ func testModel(t *testing.T, h Harness) {
 }
 
 func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
-	list, sequence, err := f.List(f.ctx, kind)
+	list, sequence, err := f.List(f.ctx, store.Query{Kind: kind})
 	if err != nil || sequence != m.sequence {
 		rt.Fatalf("list at %d, want %d: %v", sequence, m.sequence, err)
 	}

@@ -36,7 +36,7 @@ type Options struct {
 
 // Run runs the suite; harness is called once for each subtest.
 func Run(t *testing.T, harness func(t *testing.T) Harness) {
-	groups := []map[string]func(*testing.T, Harness){applyTests, identityTests, watchTests, lifeTests, propertyTests}
+	groups := []map[string]func(*testing.T, Harness){applyTests, listTests, identityTests, watchTests, lifeTests, propertyTests}
 	for _, group := range groups {
 		for name, test := range group {
 			t.Run(name, func(t *testing.T) { test(t, harness(t)) })
@@ -122,7 +122,7 @@ func (f *fixture) stands(name string, version uint64, body string) {
 
 func (f *fixture) list(kind string) ([]store.Document, uint64) {
 	f.Helper()
-	list, sequence, err := f.List(f.ctx, kind)
+	list, sequence, err := f.List(f.ctx, store.Query{Kind: kind})
 	if err != nil {
 		f.Fatalf("list: %v", err)
 	}
