@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -98,7 +99,7 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 				Zone: fmt.Sprintf("zone-%d", k%3), Weight: 1000, Verdict: view.Eligible,
 			})
 		}
-		if err := h.take(v.ChangeFrom(nil)); err != nil {
+		if err := h.take(viewdiff.NewChange(nil, &v)); err != nil {
 			t.Fatal(err)
 		}
 	}

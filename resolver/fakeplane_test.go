@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -128,7 +129,7 @@ func (s *noStream) Trailer() metadata.MD         { return nil }
 func (s *noStream) CloseSend() error             { s.cancel(); return nil }
 
 func (s *noStream) say(v *view.Service) {
-	s.out <- &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: wire.ChangeProto(v.ChangeFrom(nil), v.Epoch)}}
+	s.out <- &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: wire.ChangeProto(viewdiff.NewChange(nil, v), v.Epoch)}}
 }
 
 func (s *noStream) SendMsg(m any) error {

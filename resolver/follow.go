@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -153,11 +154,11 @@ func (h *Holder) left(ctx context.Context, address string, err error) {
 	if now := time.Now(); h.away.Failed(now) {
 		h.cfg.Log.Info("not connected to a control", "control", address, "error", err, "for", h.away.For(now).Round(time.Second))
 	}
-	if errors.Is(err, view.ErrBase) || errors.Is(err, view.ErrDigest) {
+	if errors.Is(err, viewdiff.ErrBase) || errors.Is(err, viewdiff.ErrDigest) {
 		h.askFull = true
 	}
 	for _, rule := range []error{
-		view.ErrBase, view.ErrDigest, view.ErrMalformed, fence.ErrOlderEpoch, fence.ErrLeft,
+		viewdiff.ErrBase, viewdiff.ErrDigest, viewdiff.ErrMalformed, fence.ErrOlderEpoch, fence.ErrLeft,
 		fence.ErrOlderVersion, fence.ErrRivalEpoch, fence.ErrUnauthenticated,
 	} {
 		if errors.Is(err, rule) {

@@ -21,7 +21,7 @@ const (
 	Failed
 	// Refused: nothing listens at its address.
 	Refused
-	// Stale: an instance of another slot responded (see [view.SameSlot]). It is not counted as
+	// Stale: an instance of another slot responded (see [naming.SameSlot]). It is not counted as
 	// a failure.
 	Stale
 )

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -39,7 +40,7 @@ func (p *shortPlane) Subscribe(s pb.SubscriptionService_SubscribeServer) error {
 		return err
 	}
 	if p.streams.Load() == 0 {
-		if err := s.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: wire.ChangeProto(p.view.ChangeFrom(nil), p.view.Epoch)}}); err != nil {
+		if err := s.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: wire.ChangeProto(viewdiff.NewChange(nil, p.view), p.view.Epoch)}}); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -30,7 +31,7 @@ type Passer interface {
 	// Welcomed is called with the epoch of the views that follow.
 	Welcomed(e view.Epoch, region string)
 	// Told is called with each view as it was told, before it is acknowledged.
-	Told(v *view.Service, c view.Change)
+	Told(v *view.Service, c viewdiff.Change)
 	// Heard is called with each message.
 	Heard(m *pb.SubscribeResponse)
 	// Ready is signalled when Next may have something.

@@ -16,8 +16,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -192,7 +192,7 @@ func (s *session) welcomed(ctx context.Context, w *pb.FollowWelcome, again bool)
 func (s *session) routes(ctx context.Context, p *pb.RouteDelta) error {
 	d, err := wire.Delta(p)
 	if err != nil {
-		return fmt.Errorf("%w: %w", view.ErrDigest, err)
+		return fmt.Errorf("%w: %w", viewdiff.ErrDigest, err)
 	}
 	if err := s.h.heed(ctx, d.Epoch, s.rules); err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -379,7 +380,7 @@ func (h *Views) heed(e view.Epoch, authenticated bool) error {
 
 // take puts a change into force. Of a service that is wanted no more nothing
 // is taken.
-func (h *Views) take(c view.Change) error {
+func (h *Views) take(c viewdiff.Change) error {
 	told, err := h.hold(c)
 	if told == nil {
 		return err
@@ -392,7 +393,7 @@ func (h *Views) take(c view.Change) error {
 }
 
 // hold is the view as it was told; nil where nothing was taken.
-func (h *Views) hold(c view.Change) (told *view.Service, err error) {
+func (h *Views) hold(c viewdiff.Change) (told *view.Service, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	x := h.held[c.Service]

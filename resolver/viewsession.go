@@ -17,6 +17,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -310,7 +311,7 @@ func (s *viewSession) change(ctx context.Context, p *pb.ViewChange) error {
 	case err == nil:
 		s.took = true
 		return nil
-	case c.Full() || !errors.Is(err, view.ErrBase) && !errors.Is(err, view.ErrDigest):
+	case c.Full() || !errors.Is(err, viewdiff.ErrBase) && !errors.Is(err, viewdiff.ErrDigest):
 		return err
 	}
 	s.ask(ctx, c.Service)
@@ -381,7 +382,7 @@ func (h *Views) edits(named map[string]bool) *pb.SubscribeRequest {
 		x := h.held[service]
 		h.wakeLocked(service, x)
 		if t := x.held.Told(); t != nil {
-			sub.Held = wire.HeldProto(t.Version, t.Digest().String())
+			sub.Held = wire.HeldProto(t.Version, viewdiff.DigestOf(t).String())
 		}
 		e.Add = append(e.Add, sub)
 	}
@@ -506,7 +507,7 @@ func (h *Views) left(ctx context.Context, address string, err error) {
 	if now := h.cfg.Clock(); h.away.Failed(now) {
 		h.cfg.Log.Info("views are not followed", "control", address, "error", err, "for", h.away.For(now).Round(time.Second))
 	}
-	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrLeft, fence.ErrRivalEpoch, fence.ErrUnauthenticated, view.ErrMalformed, fence.ErrOlderVersion, view.ErrDigest, fence.ErrOtherRegion} {
+	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrLeft, fence.ErrRivalEpoch, fence.ErrUnauthenticated, viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion} {
 		if errors.Is(err, rule) {
 			h.noteLocked(err.Error())
 		}

@@ -1,7 +1,5 @@
 package view
 
-import "slices"
-
 // Tag is a name for some of the revisions that a service's route leads to.
 type Tag struct {
 	Name      string   `json:"name"`
@@ -19,9 +17,4 @@ func (s *Service) Tagged(name string) []string {
 		}
 	}
 	return nil
-}
-
-// EqualTags says whether two lists say the same.
-func EqualTags(a, b []Tag) bool {
-	return slices.EqualFunc(a, b, func(x, y Tag) bool { return x.Name == y.Name && slices.Equal(x.Revisions, y.Revisions) })
 }

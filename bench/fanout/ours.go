@@ -16,6 +16,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -64,7 +65,7 @@ func serveOurs(l net.Listener, z size) side {
 		for k := range z.endpoints {
 			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: endpoint(v.Name, k), Revision: v.Name + "-00001", Address: address(k), Zone: "a", Weight: view.FullWeight, Verdict: view.Eligible})
 		}
-		v.Seal(nil)
+		viewdiff.Seal(v, nil)
 		p.target[v.Name], p.touched[v.Name] = v, true
 	}
 	p.publish(true)
@@ -116,23 +117,23 @@ func (p *publisher) publish(turn bool) {
 	planned := func(string) bool { return false }
 	for name, next := range targets {
 		old := p.published[name]
-		nature := view.Adds
+		nature := viewdiff.Adds
 		if old != nil {
-			way := view.Between(old, &next)
-			nature = way.Nature(planned)
+			way := viewdiff.Between(old, &next)
+			nature = way.Kind(planned)
 			if !due(name) {
-				trouble := way.Trouble(planned)
+				trouble := way.Urgent(planned)
 				if !trouble.Any() {
 					p.rest.Wait(name, now)
 					continue
 				}
 				urgent := *trouble.View()
-				urgent.Seal(old)
+				viewdiff.Seal(&urgent, old)
 				if urgent.Sum != next.Sum {
 					p.rest.Wait(name, now)
 					urgent.Shed = sheds
 				}
-				next, nature = urgent, view.Withdraws
+				next, nature = urgent, viewdiff.Withdraws
 			} else {
 				p.rest.Done(name)
 			}
@@ -180,7 +181,7 @@ func (p *publisher) turn(name string, i int) (out bool) {
 	}
 	next.Marks = slices.Clone(old.Marks)
 	next.Marks[0].In = next.InRotation()
-	next.Seal(old)
+	viewdiff.Seal(&next, old)
 	p.target[name], p.touched[name] = &next, true
 	p.changes++
 	if out {
@@ -324,7 +325,7 @@ func (p *publisher) change(name string, z size, failure bool) {
 	}
 	next.Marks = slices.Clone(v.Marks)
 	next.Marks[0].In = next.InRotation()
-	next.Seal(v)
+	viewdiff.Seal(&next, v)
 	p.target[name], p.touched[name] = &next, true
 	p.changes++
 }

@@ -32,6 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -575,7 +576,7 @@ func (p *plane) do(args []string) error {
 	case "registered", "deregistered":
 		return p.awaitLease(args[1], args[0] == "registered")
 	case "publishes": // a view of a service with two endpoints, to these callers
-		p.views.Publish(p.view(args[1], args[2:]), view.Adds)
+		p.views.Publish(p.view(args[1], args[2:]), viewdiff.Adds)
 		return nil
 	case "open":
 		return p.open()

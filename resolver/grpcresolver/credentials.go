@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/grpc/credentials"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // Credentials are c, which must be TLS by SPIFFE identities, and besides refuse
@@ -48,5 +48,5 @@ func foreign(id *url.URL, k key) bool {
 	if len(parts) < 2 || parts[0] != "service" {
 		return false
 	}
-	return parts[1] != k.service || len(parts) > 2 && !view.SameSlot(parts[2], k.id)
+	return parts[1] != k.service || len(parts) > 2 && !naming.SameSlot(parts[2], k.id)
 }

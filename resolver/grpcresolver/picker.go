@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/resolver"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // mostTried endpoints whose connections are looked at for one call.
@@ -20,7 +20,7 @@ const mostTried = 8
 
 // InstanceTrailer names the instance that answers. Where it names another than
 // was picked the address was reused: nobody is charged. A successor in the same
-// slot is accepted; see [view.SameSlot].
+// slot is accepted; see [naming.SameSlot].
 const InstanceTrailer = "fairlead-instance"
 
 // picker picks for calls until the next state of any connection.
@@ -157,7 +157,7 @@ func outcome(d balancer.DoneInfo, id string) resolver.Outcome {
 	if !d.BytesSent && !d.BytesReceived && d.Err == nil { // it was not sent at all
 		return resolver.Unknown
 	}
-	if who := d.Trailer.Get(InstanceTrailer); id != "" && len(who) > 0 && !view.SameSlot(who[0], id) {
+	if who := d.Trailer.Get(InstanceTrailer); id != "" && len(who) > 0 && !naming.SameSlot(who[0], id) {
 		return resolver.Stale
 	}
 	switch status.Code(d.Err) {

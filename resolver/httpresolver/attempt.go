@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/resolver"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // attempt is one instance's try at a request.
@@ -82,7 +82,7 @@ func (a *attempt) stale() bool {
 		return false
 	}
 	if id := a.resp.Header.Get(InstanceHeader); id != "" {
-		return !view.SameSlot(id, a.pick.ID())
+		return !naming.SameSlot(id, a.pick.ID())
 	}
 	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && foreign(a.resp.TLS.PeerCertificates[0].URIs, a.x.service, a.pick.ID())
 }
@@ -97,7 +97,7 @@ func foreign(uris []*url.URL, service, instance string) bool {
 	if len(parts) < 2 || parts[0] != "service" {
 		return false
 	}
-	return parts[1] != service || len(parts) > 2 && !view.SameSlot(parts[2], instance)
+	return parts[1] != service || len(parts) > 2 && !naming.SameSlot(parts[2], instance)
 }
 
 // final says that the response is the caller's, or that there will be none.

@@ -22,6 +22,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
@@ -153,7 +154,7 @@ func (p *Plane) publishLocked(s *view.Service) {
 	v := *s
 	v.Epoch = p.epoch
 	v.Version = view.Version{Incarnation: p.epoch.Incarnation, Epoch: p.epoch.Number, Counter: p.counter}
-	p.running.views.Publish(&v, view.Withdraws)
+	p.running.views.Publish(&v, viewdiff.Withdraws)
 }
 
 // Stop kills the plane: its streams break, and nothing listens at its address.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/agent"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
@@ -39,7 +40,7 @@ func crowded(t *testing.T) (address string, full *atomic.Bool) {
 	s.Publish(&view.Service{
 		Name: "payments", Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: 1},
 		Endpoints: []view.Endpoint{resolvertest.Endpoint("i1", "127.0.0.1:9")},
-	}, view.Adds)
+	}, viewdiff.Adds)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // acceptOffer adds an offered instance if its slot was assigned to the host. Otherwise it refuses
@@ -26,7 +26,7 @@ func (p *pollServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 		p.g.log.Error("offer rejected", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
 	}
 	box.change(func() {
-		if len(id) <= view.InstanceIDLength && len(box.refused) < maxPendingRefusals {
+		if len(id) <= naming.InstanceIDLength && len(box.refused) < maxPendingRefusals {
 			box.refused[id] += o.GetGrant()
 		}
 	})
@@ -42,7 +42,7 @@ func (p *pollServer) authorize(h *host, o *pb.InstanceOffer) error {
 	}
 	inSlot := 0
 	for id := range h.instances {
-		if view.SameSlot(id, o.GetInstance()) {
+		if naming.SameSlot(id, o.GetInstance()) {
 			inSlot++
 		}
 	}

@@ -11,8 +11,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // bare keeps streams open and holds nothing of them: what is left is the
@@ -64,7 +64,7 @@ func subscribed(b *testing.B, n int, register func(*grpc.Server), settled func()
 		e := &pb.SubscriptionEdit{}
 		for k := range 10 {
 			held := published(first, fmt.Sprintf("s%03d", (i*10+k)%450), 1, 20)
-			e.Add = append(e.Add, &pb.Subscription{Service: held.Name, Held: wire.HeldProto(held.Version, held.Digest().String())})
+			e.Add = append(e.Add, &pb.Subscription{Service: held.Name, Held: wire.HeldProto(held.Version, viewdiff.DigestOf(held).String())})
 		}
 		r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}})
 		open[i] = r
@@ -85,7 +85,7 @@ func BenchmarkMemory(b *testing.B) {
 		s := viewstream.New(viewstream.Config{Peer: who, Unlimited: true})
 		s.Begin(first)
 		for i := range 450 {
-			s.Publish(published(first, fmt.Sprintf("s%03d", i), 1, 20), view.Adds)
+			s.Publish(published(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
 		}
 		all := subscribed(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Holders("s000")) > 0 })
 		b.ReportMetric((all-own)/n, "B/subscriber")

@@ -19,6 +19,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -57,7 +58,7 @@ func TestTwoThousandSubscribersReconnectForReal(t *testing.T) {
 	s := viewstream.New(viewstream.Config{Peer: who, Clock: clock, Floor: 50})
 	s.Begin(first)
 	held := published(first, "a", 1, 20)
-	s.Publish(held, view.Adds)
+	s.Publish(held, viewdiff.Adds)
 	s.Remember(n, nil)
 	at, _ := listening(t, "", func(g *grpc.Server) { s.Register(g) })
 	conns := connections(t, n/100, at, "caller")
@@ -133,7 +134,7 @@ func TestANewLeaderWithNothingChangedCostsUnder100BytesASubscriber(t *testing.T)
 	led := old
 	led.Number, led.Nonce = 42, "90ab12cd34ef5678"
 	c := controlling(t, "", old)
-	c.Publish(published(old, "payments", 8123, 300), view.Adds)
+	c.Publish(published(old, "payments", 8123, 300), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	w := &counted{}
 	conn, err := grpc.NewClient(r.address, append(dial("caller", "x"), grpc.WithStatsHandler(w))...)
@@ -153,19 +154,19 @@ func TestANewLeaderWithNothingChangedCostsUnder100BytesASubscriber(t *testing.T)
 	}
 	x.add("payments")
 	got := x.change()
-	held, err := (*view.Service)(nil).Apply(got)
+	held, err := viewdiff.Apply(nil, got)
 	if err != nil {
 		t.Fatal(err)
 	}
 	before := w.in.Load()
 	c.Begin(led)
-	c.Publish(published(led, "payments", 7, 300), view.Adds)
+	c.Publish(published(led, "payments", 7, 300), viewdiff.Adds)
 	next := x.change()
 	bytes := w.in.Load() - before
 	if next.To.Epoch != led.Number || next.Full() || len(next.Put)+len(next.Gone) > 0 {
 		t.Errorf("it is sent %+v", next)
 	}
-	if after, err := held.Apply(next); err != nil || after.Digest() != held.Digest() {
+	if after, err := viewdiff.Apply(held, next); err != nil || viewdiff.DigestOf(after) != viewdiff.DigestOf(held) {
 		t.Errorf("it does not lead there: %v", err)
 	}
 	t.Logf("%d bytes", bytes)

@@ -9,13 +9,13 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
 func TestMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
 	c := controlling(t, "", first)
 	held := published(first, "a", 1, 50)
-	c.Publish(held, view.Adds)
+	c.Publish(held, viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	warm := calling(t, "warm", t.TempDir(), 0, r.address)
 	warm.Want([]string{"a"})

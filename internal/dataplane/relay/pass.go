@@ -12,6 +12,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -33,9 +34,9 @@ func (r *Relay) Welcomed(e view.Epoch, region string) {
 }
 
 // Told passes a view on.
-func (r *Relay) Told(v *view.Service, c view.Change) { r.publish(v, c.Nature) }
+func (r *Relay) Told(v *view.Service, c viewdiff.Change) { r.publish(v, c.Nature) }
 
-func (r *Relay) publish(v *view.Service, n view.Nature) {
+func (r *Relay) publish(v *view.Service, n viewdiff.ChangeKind) {
 	r.fan.see(v)
 	r.server.Publish(v, n)
 }

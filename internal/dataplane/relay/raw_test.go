@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -63,7 +64,7 @@ func (r *stream) add(names ...string) {
 
 func (r *stream) holding(s *view.Service) {
 	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
-		Add: []*pb.Subscription{{Service: s.Name, Held: wire.HeldProto(s.Version, s.Digest().String())}},
+		Add: []*pb.Subscription{{Service: s.Name, Held: wire.HeldProto(s.Version, viewdiff.DigestOf(s).String())}},
 	}}})
 }
 
@@ -91,7 +92,7 @@ func (r *stream) next() (*pb.SubscribeResponse, error) {
 }
 
 // change is the next change; welcomes before it are taken.
-func (r *stream) change() view.Change {
+func (r *stream) change() viewdiff.Change {
 	r.t.Helper()
 	for {
 		m, err := r.next()
@@ -110,7 +111,7 @@ func (r *stream) change() view.Change {
 }
 
 // rawly subscribes once with what is held, and returns the change to a version.
-func rawly(t testing.TB, at, name string, held *view.Service, want view.Version) view.Change {
+func rawly(t testing.TB, at, name string, held *view.Service, want view.Version) viewdiff.Change {
 	t.Helper()
 	for end := time.Now().Add(patience); time.Now().Before(end); {
 		r := streaming(t, at, "caller", name, nil)
@@ -120,5 +121,5 @@ func rawly(t testing.TB, at, name string, held *view.Service, want view.Version)
 		}
 	}
 	t.Fatalf("%s never came", want)
-	return view.Change{}
+	return viewdiff.Change{}
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -26,7 +27,7 @@ type region struct {
 func newRegion(t *testing.T, floor, relays, clients int) *region {
 	r := &region{net: &wires{at: map[string]*bufconn.Listener{}, floor: floor}}
 	r.control = r.net.controlling(t, "control", first)
-	r.control.Publish(published(first, "a", 1, 2), view.Adds)
+	r.control.Publish(published(first, "a", 1, 2), viewdiff.Adds)
 	for i := range relays {
 		r.relays = append(r.relays, r.net.relaying(t, fmt.Sprint("relay-", i), t.TempDir(), "control"))
 	}
@@ -74,7 +75,7 @@ func (r *region) stale(e view.Epoch, counter uint64) int {
 // the test if the stop is allowed while a client is stale, or is delayed after none is.
 func (r *region) withdraw(t *testing.T, e view.Epoch) time.Duration {
 	t.Helper()
-	r.control.Publish(published(e, "a", 2, 1), view.Withdraws)
+	r.control.Publish(published(e, "a", 2, 1), viewdiff.Withdraws)
 	began, lastStale := time.Now(), time.Now()
 	for !r.control.MayPick("a", []string{"a0001"}).Nobody() {
 		if r.stale(e, 2) > 0 {
@@ -148,7 +149,7 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 0, relays, 1)
 			r.crashClient(t, address)
-			r.control.Publish(published(first, "a", 2, 1), view.Withdraws)
+			r.control.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
 			for _, want := range []int{1, 0} {
 				time.Sleep(10 * time.Second)
 				missed := r.control.Missed()
@@ -196,7 +197,7 @@ func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 1, relays, 0)
 			r.crashClient(t, address)
-			r.control.Publish(published(first, "a", 2, 1), view.Withdraws)
+			r.control.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
 			expect := func(after time.Duration, want int) {
 				t.Helper()
 				time.Sleep(after)

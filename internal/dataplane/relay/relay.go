@@ -24,9 +24,9 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/resolver"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Config joins a relay to its process. Name, Folder, Controls and Peer are
@@ -138,7 +138,7 @@ func (r *Relay) restore() {
 	for _, v := range r.held.Status().Views {
 		r.wanted[v.Service] = now
 		if told := r.held.Told(v.Service); told != nil {
-			r.publish(told, view.Adds)
+			r.publish(told, viewdiff.Adds)
 		}
 	}
 	signal(r.want)

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -236,19 +237,19 @@ func (c *caller) holds(service string, e view.Epoch, counter uint64) bool {
 
 func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 7, 3), view.Adds)
+	c.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
 	x.Want([]string{"a", "b"})
 	until(t, "a view by the relay", func() bool { return x.holds("a", first, 7) })
-	if got, want := x.View("a").Digest(), published(first, "a", 7, 3).Digest(); got != want {
+	if got, want := viewdiff.DigestOf(x.View("a")), viewdiff.DigestOf(published(first, "a", 7, 3)); got != want {
 		t.Error("its content is another")
 	}
-	c.Publish(published(first, "a", 8, 2), view.Withdraws)
-	c.Publish(published(first, "b", 9, 1), view.Adds)
+	c.Publish(published(first, "a", 8, 2), viewdiff.Withdraws)
+	c.Publish(published(first, "b", 9, 1), viewdiff.Adds)
 	until(t, "changes by the relay", func() bool { return x.holds("a", first, 8) && x.holds("b", first, 9) })
 	c.Begin(second)
-	c.Publish(published(second, "a", 1, 2), view.Adds)
+	c.Publish(published(second, "a", 1, 2), viewdiff.Adds)
 	until(t, "a new leader's number by the relay", func() bool { return x.holds("a", second, 1) })
 	if x.Status().Connected && x.View("b").Version.Epoch != 1 {
 		t.Errorf("a view that the new leader has not published yet is %s", x.View("b").Version)
@@ -261,7 +262,7 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T) {
 	folder := t.TempDir()
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 7, 3), view.Adds)
+	c.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, folder, c.address)
 	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
 	x.Want([]string{"a"})
@@ -280,13 +281,13 @@ func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T)
 	until(t, "a view from the relay's disk", func() bool { return y.holds("a", first, 7) })
 	until(t, "it says how old it is", func() bool { return y.Status().Connected && y.Status().Age > time.Second })
 	c = controlling(t, c.address, second)
-	c.Publish(published(second, "a", 1, 4), view.Adds)
+	c.Publish(published(second, "a", 1, 4), viewdiff.Adds)
 	until(t, "control is back", func() bool { return y.holds("a", second, 1) && y.Status().Age < time.Second })
 }
 
 func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 200), view.Adds)
+	c.Publish(published(first, "a", 1, 200), viewdiff.Adds)
 	one, two := relaying(t, t.TempDir(), c.address), relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, c.address)
 	x.Want([]string{"a"})
@@ -302,7 +303,7 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	held := published(first, "a", 1, 200)
 	for i, at := range []string{one.address, two.address, c.address, one.address} {
 		next := published(first, "a", uint64(i+2), 201+i)
-		c.Publish(next, view.Adds)
+		c.Publish(next, viewdiff.Adds)
 		for _, w := range warm { // a relay that was late would have passed one over
 			until(t, "each relay holds the next", func() bool { return w.holds("a", first, next.Version.Counter) })
 		}
@@ -310,7 +311,7 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 		if got.Full() || len(got.Put) != 1 {
 			t.Fatalf("at hop %d it is sent %d endpoints, whole: %v", i, len(got.Put), got.Full())
 		}
-		after, err := held.Apply(got)
+		after, err := viewdiff.Apply(held, got)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -320,7 +321,7 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 
 func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 2), view.Adds)
+	c.Publish(published(first, "a", 1, 2), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
 	x.Want([]string{"a"})

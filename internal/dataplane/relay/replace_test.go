@@ -17,8 +17,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/resolver"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // watched is a caller, and what became of it while relays were replaced.
@@ -53,7 +53,7 @@ func (w *withdrawals) publish(c *control) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.at = append(w.at, time.Now())
-	c.Publish(published(first, "a", uint64(len(w.at)), 20+len(w.at)%10), view.Withdraws)
+	c.Publish(published(first, "a", uint64(len(w.at)), 20+len(w.at)%10), viewdiff.Withdraws)
 }
 
 func (w *withdrawals) look(by *watched, now time.Time) {
@@ -151,7 +151,7 @@ func testReplacement(t *testing.T) {
 
 func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 3), view.Adds)
+	c.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	good := calling(t, "good", t.TempDir(), resolver.RelaysNever, r.address)
 	good.Want([]string{"a"})
@@ -190,13 +190,13 @@ func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 	for n := uint64(2); n <= 30; n++ {
 		v := published(first, "a", n, 3)
 		v.Endpoints[0].Zone = fmt.Sprint(n, strings.Repeat(" ", 100<<10))
-		c.Publish(v, view.Withdraws)
+		c.Publish(v, viewdiff.Withdraws)
 		until(t, "who behaves has the change", func() bool { v := good.View("a"); return v.Version.Counter >= n })
 	}
 	if d := silent.change(); d.To.Counter < 2 {
 		t.Errorf("who acknowledges nothing is sent %s", d.To)
 	}
-	c.Publish(published(first, "a", 41, 4), view.Adds)
+	c.Publish(published(first, "a", 41, 4), viewdiff.Adds)
 	if d := ahead.change(); d.To.Counter != 41 || !d.Full() {
 		t.Errorf("who says that it holds what never was is sent %s", d.To)
 	}

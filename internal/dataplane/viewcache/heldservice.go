@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -66,9 +67,9 @@ func (h *HeldService) Objection() string {
 // Now is of any monotonic clock. On an error h stands: one that wraps ErrBase
 // or ErrDigest is answered by asking for the whole view, any other by leaving
 // the sender.
-func (h *HeldService) Take(c view.Change, now time.Duration) (*HeldService, error) {
+func (h *HeldService) Take(c viewdiff.Change, now time.Duration) (*HeldService, error) {
 	if c.Service == "" || c.To.Incarnation == "" || c.To.Incarnation != c.Epoch.Incarnation || c.To.Epoch != c.Epoch.Number {
-		return h, fmt.Errorf("cannot take the view %s of %q under the epoch %s: %w", c.To, c.Service, c.Epoch, view.ErrMalformed)
+		return h, fmt.Errorf("cannot take the view %s of %q under the epoch %s: %w", c.To, c.Service, c.Epoch, viewdiff.ErrMalformed)
 	}
 	if told := h.Told(); told != nil && told.Version.Region != "" && c.To.Region != told.Version.Region {
 		return h, fmt.Errorf("cannot take the view %s of %s: %w (%s)", c.To, c.Service, fence.ErrOtherRegion, told.Version.Region)
@@ -77,9 +78,9 @@ func (h *HeldService) Take(c view.Change, now time.Duration) (*HeldService, erro
 		return h, fmt.Errorf("cannot take the view %s of %s: %w (%s)", c.To, c.Service, fence.ErrOlderVersion, top)
 	}
 	if !c.Full() && c.To.Against(c.Base) == view.Foreign {
-		return h, fmt.Errorf("cannot take the view %s of %s from %s: %w", c.To, c.Service, c.Base, view.ErrBase)
+		return h, fmt.Errorf("cannot take the view %s of %s from %s: %w", c.To, c.Service, c.Base, viewdiff.ErrBase)
 	}
-	told, err := h.Told().Apply(c)
+	told, err := viewdiff.Apply(h.Told(), c)
 	if err != nil {
 		return h, err
 	}
@@ -156,7 +157,7 @@ func (h *HeldService) taken(before *HeldService, now time.Duration) (taken []vie
 			h.left[id] = at
 		}
 	}
-	for was, is := range view.Differing(before.serving.Endpoints, h.told.Endpoints) {
+	for was, is := range viewdiff.Differing(before.serving.Endpoints, h.told.Endpoints) {
 		if was != nil && was.In() && (is == nil || !is.In()) && !explained(was.ID) {
 			taken = append(taken, *was)
 			h.left[was.ID] = now
@@ -168,8 +169,8 @@ func (h *HeldService) taken(before *HeldService, now time.Duration) (taken []vie
 // keep leaves endpoints in rotation though they were not told to be.
 func (h *HeldService) keep(kept []view.Endpoint) {
 	serving := *h.told
-	serving.Endpoints = view.Merge(h.told.Endpoints, kept, nil)
-	serving.Seal(h.told)
+	serving.Endpoints = viewdiff.Merge(h.told.Endpoints, kept, nil)
+	viewdiff.Seal(&serving, h.told)
 	h.serving = &serving
 }
 

@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -43,7 +44,7 @@ func told(t *testing.T, h *HeldService, now time.Duration, views ...*view.Servic
 	t.Helper()
 	for _, s := range views {
 		var err error
-		if h, err = h.Take(s.ChangeFrom(h.Told()), now); err != nil {
+		if h, err = h.Take(viewdiff.NewChange(h.Told(), s), now); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -160,20 +161,20 @@ func TestAServicesVersionNeverFallsWithinAnIncarnation(t *testing.T) {
 	p, other := newPlane("i", 7), newPlane("j", 1)
 	old := p.view(1, 0)
 	h := told(t, nil, 0, old, p.view(3, 0))
-	if _, err := h.Take(old.ChangeFrom(nil), 0); !errors.Is(err, fence.ErrOlderVersion) {
+	if _, err := h.Take(viewdiff.NewChange(nil, old), 0); !errors.Is(err, fence.ErrOlderVersion) {
 		t.Errorf("a replay: %v", err)
 	}
 	h = told(t, h, 0, other.view(3, 0))
-	if _, err := h.Take(old.ChangeFrom(nil), 0); !errors.Is(err, fence.ErrOlderVersion) {
+	if _, err := h.Take(viewdiff.NewChange(nil, old), 0); !errors.Is(err, fence.ErrOlderVersion) {
 		t.Errorf("a replay after another incarnation: %v", err)
 	}
-	c := other.view(4, 0).ChangeFrom(h.Told())
+	c := viewdiff.NewChange(h.Told(), other.view(4, 0))
 	c.Digest[0]++
-	if next, err := h.Take(c, 0); !errors.Is(err, view.ErrDigest) || next != h {
+	if next, err := h.Take(c, 0); !errors.Is(err, viewdiff.ErrDigest) || next != h {
 		t.Errorf("a wrong digest: %v", err)
 	}
 	c.Epoch.Number++
-	if _, err := h.Take(c, 0); !errors.Is(err, view.ErrMalformed) {
+	if _, err := h.Take(c, 0); !errors.Is(err, viewdiff.ErrMalformed) {
 		t.Errorf("a version of another epoch than its own: %v", err)
 	}
 }
@@ -186,7 +187,7 @@ func TestAnotherRegionsViewIsNotTaken(t *testing.T) {
 	}
 	h := told(t, nil, 0, p.view(3, 0), in("eu", p.view(3, 0))) // a region may get a name
 	for name, s := range map[string]*view.Service{"of the same incarnation": in("us", p.view(9, 0)), "of its own": in("us", other.view(9, 0)), "without a name": other.view(9, 0)} {
-		if next, err := h.Take(s.ChangeFrom(nil), 0); !errors.Is(err, fence.ErrOtherRegion) || next != h {
+		if next, err := h.Take(viewdiff.NewChange(nil, s), 0); !errors.Is(err, fence.ErrOtherRegion) || next != h {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -230,7 +231,7 @@ func TestWhatWasHeldIsRestoredWithWhatWasKept(t *testing.T) {
 	p := newPlane("i", 1)
 	h := told(t, nil, 0, p.view(10, 0), p.view(1, 9))
 	r := restarted(t, h, 0)
-	if r.Serving().Digest() != h.Serving().Digest() || r.Told().Digest() != h.Told().Digest() || r.Objection() != h.Objection() {
+	if viewdiff.DigestOf(r.Serving()) != viewdiff.DigestOf(h.Serving()) || viewdiff.DigestOf(r.Told()) != viewdiff.DigestOf(h.Told()) || r.Objection() != h.Objection() {
 		t.Errorf("restored %+v, held %+v", r.Serving(), h.Serving())
 	}
 	if r = told(t, r, time.Hour, p.view(0, 10)); r.Serving().InRotation() != 3 {
@@ -254,7 +255,7 @@ func TestAClientsGuardsHoldForAnyPlane(t *testing.T) {
 				h = restarted(t, h, now)
 			}
 			was := h.Serving()
-			next, err := h.Take(s.ChangeFrom(h.Told()), now)
+			next, err := h.Take(viewdiff.NewChange(h.Told(), s), now)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -270,7 +271,7 @@ func TestAClientsGuardsHoldForAnyPlane(t *testing.T) {
 			if len(s.Endpoints) == 0 && next.Serving().InRotation() != was.InRotation() {
 				t.Fatalf("an empty view left %d of %d", next.Serving().InRotation(), was.InRotation())
 			}
-			if (next.Objection() == "") != (next.Serving().Digest() == next.Told().Digest()) {
+			if (next.Objection() == "") != (viewdiff.DigestOf(next.Serving()) == viewdiff.DigestOf(next.Told())) {
 				t.Fatalf("the objection is %q", next.Objection())
 			}
 			h = next
@@ -292,12 +293,12 @@ func TestOfAServiceWhatIsAcknowledgedIsWhatWasToldAndTheNextChangeAppliesToIt(t 
 	if h.Serving().InRotation() == sent.InRotation() {
 		t.Fatal("nothing is kept")
 	}
-	if h.Told().Version != sent.Version || h.Told().Digest() != sent.Digest() {
-		t.Errorf("acknowledged is %s %s, the plane sent %s %s", h.Told().Version, h.Told().Digest(), sent.Version, sent.Digest())
+	if h.Told().Version != sent.Version || viewdiff.DigestOf(h.Told()) != viewdiff.DigestOf(sent) {
+		t.Errorf("acknowledged is %s %s, the plane sent %s %s", h.Told().Version, viewdiff.DigestOf(h.Told()), sent.Version, viewdiff.DigestOf(sent))
 	}
 	next := p.view(11, 89)
-	h, err := h.Take(next.ChangeFrom(sent), time.Second)
-	if err != nil || h.Told().Digest() != next.Digest() {
+	h, err := h.Take(viewdiff.NewChange(sent, next), time.Second)
+	if err != nil || viewdiff.DigestOf(h.Told()) != viewdiff.DigestOf(next) {
 		t.Errorf("the next change: %v", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -46,12 +47,12 @@ func TestAWithdrawalIsMeasuredByAcknowledgementsAndWhoIsBehindIsNamed(t *testing
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
 	s.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	c := dial()
 	quick, slow := subscribe(t, c, "quick", nil).welcome().holding(one), subscribe(t, c, "slow", nil).welcome().holding(one)
 	eventually(t, "both hold it", func() bool { r, _ := s.Propagation("a"); return r.Callers == 2 })
-	s.Publish(two, view.Withdraws)
-	if n := quick.change().Nature; n != view.Withdraws {
+	s.Publish(two, viewdiff.Withdraws)
+	if n := quick.change().Nature; n != viewdiff.Withdraws {
 		t.Errorf("the change is said to be of nature %d", n)
 	}
 	clock.move(300 * time.Millisecond)
@@ -82,7 +83,7 @@ func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	c := dial()
 	r := subscribe(t, c, "relay-1", nil).welcome().holding(one)
 	tell := func(to *raw, subscribers uint32, at ...uint32) { // at :: counter-1 → subscribers
@@ -94,7 +95,7 @@ func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 	}
 	tell(r, 400, 400)
 	eventually(t, "its subscribers are callers", func() bool { p, _ := s.Propagation("a"); return p.Callers == 400 })
-	s.Publish(two, view.Withdraws)
+	s.Publish(two, viewdiff.Withdraws)
 	r.applied(two, "") // a relay routes nothing itself
 	tell(r, 400, 100, 300)
 	eventually(t, "those who have it count", func() bool { return acknowledged(s, slo.Withdrawal) == 300 })
@@ -135,8 +136,8 @@ func TestATallyIsWhatAServerSaysOfItsOwnSubscribers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, view.Adds)
-	s.Publish(two, view.Adds)
+	s.Publish(one, viewdiff.Adds)
+	s.Publish(two, viewdiff.Adds)
 	c := dial()
 	subscribe(t, c, "x", nil).welcome().holding(two)
 	subscribe(t, c, "y", nil).welcome().holding(one)
@@ -155,17 +156,17 @@ func TestAnotherEpochIsWelcomedOnTheSameStream(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
 	one := published(first, "a", 1, 3)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(one)
 	s.Begin(second)
-	s.Publish(published(second, "a", 2, 3), view.Adds)
+	s.Publish(published(second, "a", 2, 3), viewdiff.Adds)
 	r.welcome()
 	if c := r.change(); c.Full() || c.To != (view.Version{Incarnation: second.Incarnation, Epoch: 2, Counter: 2}) || len(c.Put) != 0 {
 		t.Errorf("then it is sent %+v", c)
 	}
 	third := view.Epoch{Incarnation: "of another store", Number: 1, Nonce: "x"}
 	s.Begin(third)
-	s.Publish(published(third, "a", 1, 1), view.Adds)
+	s.Publish(published(third, "a", 1, 1), viewdiff.Adds)
 	r.welcome()
 	if c := r.change(); !c.Full() || c.Epoch != third {
 		t.Errorf("of another incarnation it is sent %+v", c)

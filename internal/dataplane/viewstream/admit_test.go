@@ -10,6 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -34,8 +35,8 @@ func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
 	var refused atomic.Int32
 	s, dial := serve(t, viewstream.Config{Refused: func(error) { refused.Add(1) }})
 	s.Begin(first)
-	s.Publish(closed("payments", 1, "service/web", "caller/batch"), view.Adds)
-	s.Publish(published(first, "open", 2, 1), view.Adds)
+	s.Publish(closed("payments", 1, "service/web", "caller/batch"), viewdiff.Adds)
+	s.Publish(published(first, "open", 2, 1), viewdiff.Adds)
 	other := subscribe(t, dial(), "caller/other", nil).welcome().add("payments", "open")
 	if x := other.refusal(); x.GetService() != "payments" || !strings.Contains(x.GetReason(), "payments does not allow caller/other") {
 		t.Errorf("refused: %v", x)
@@ -57,30 +58,30 @@ func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
 func TestAPolicyThatChangesReachesWhoHoldsTheViewAndWhoWasRefusedIt(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "payments", 1, 1), view.Adds)
+	s.Publish(published(first, "payments", 1, 1), viewdiff.Adds)
 	web := subscribe(t, dial(), "service/web", nil).welcome().add("payments")
 	batch := subscribe(t, dial(), "caller/batch", nil).welcome().add("payments")
 	web.change()
 	batch.change()
-	s.Publish(closed("payments", 2, "service/web"), view.Adds)
+	s.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
 	if c := web.change(); c.To.Counter != 2 {
 		t.Errorf("who is allowed is sent %s", c.To)
 	}
 	if x := batch.refusal(); x.GetService() != "payments" {
 		t.Errorf("who is not allowed any more is told %v", x)
 	}
-	s.Publish(closed("payments", 3, "service/web"), view.Withdraws)
+	s.Publish(closed("payments", 3, "service/web"), viewdiff.Withdraws)
 	if c := web.change(); c.To.Counter != 3 {
 		t.Errorf("who is allowed is sent %s", c.To)
 	}
-	s.Publish(closed("payments", 4, "service/web", "caller/batch"), view.Adds)
+	s.Publish(closed("payments", 4, "service/web", "caller/batch"), viewdiff.Adds)
 	if c := batch.change(); c.To.Counter != 4 {
 		t.Errorf("who is allowed again is sent %s", c.To)
 	}
-	s.Publish(closed("payments", 5, "service/web"), view.Adds)
+	s.Publish(closed("payments", 5, "service/web"), viewdiff.Adds)
 	batch.refusal()
 	s.Forget("payments")
-	s.Publish(published(first, "payments", 6, 2), view.Adds)
+	s.Publish(published(first, "payments", 6, 2), viewdiff.Adds)
 	if c := batch.change(); c.To.Counter != 6 {
 		t.Errorf("of a service made anew it is sent %s", c.To)
 	}
@@ -95,7 +96,7 @@ func TestTheInstancesOfAServiceShareItsIdentityAndEachKeepsItsStream(t *testing.
 	one := subscribe(t, dial(), "service/web", hello("one")).welcome().add("a")
 	two := subscribe(t, dial(), "service/web", hello("two")).welcome().add("a")
 	eventually(t, "both are connected", func() bool { return len(s.Subscribers()) == 2 })
-	s.Publish(published(first, "a", 1, 1), view.Adds)
+	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	one.change()
 	two.change()
 	subscribe(t, dial(), "service/web", hello("one")).welcome()
@@ -119,7 +120,7 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
 	s.Begin(first)
 	open := published(first, "payments", 1, 3)
-	s.Publish(open, view.Adds)
+	s.Publish(open, viewdiff.Adds)
 	batch := subscribe(t, dial(), "caller/batch", nil).welcome().add("payments")
 	batch.change()
 	batch.applied(open, "")
@@ -128,7 +129,7 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	clock.move(routing.Grace) // long after it began
 	shut := closed("payments", 2, "service/web")
 	shut.Endpoints = open.Endpoints
-	s.Publish(shut, view.Adds)
+	s.Publish(shut, viewdiff.Adds)
 	batch.refusal()
 	bare.add("payments").refusal()
 	clock.move(90 * time.Second)
@@ -141,7 +142,7 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	}
 
 	// An instance leaves by plan. To wait for who will acknowledge nothing buys nothing.
-	s.Publish(closed("payments", 3, "service/web"), view.Removes)
+	s.Publish(closed("payments", 3, "service/web"), viewdiff.Removes)
 	if got := s.MayPick("payments", []string{"i0002"}).Text(); got != "nobody" {
 		t.Errorf("a stop waits for %s", got)
 	}
@@ -154,11 +155,11 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	if got := refusedRows(s, "payments"); len(got) != 1 || !strings.Contains(got[0], "(left 2m45s ago)") {
 		t.Errorf("of one that left: %q", got)
 	}
-	s.Publish(closed("payments", 4, "caller/batch"), view.Adds)
+	s.Publish(closed("payments", 4, "caller/batch"), viewdiff.Adds)
 	if got := refusedRows(s, "payments"); len(got) != 0 {
 		t.Errorf("of one that is allowed again: %q", got)
 	}
-	s.Publish(closed("payments", 5, "service/web"), view.Adds)
+	s.Publish(closed("payments", 5, "service/web"), viewdiff.Adds)
 	batch = subscribe(t, dial(), "caller/batch", nil).welcome().holding(open)
 	batch.refusal()
 	if got := refusedRows(s, "payments"); len(got) != 1 || strings.Contains(got[0], "left") {
@@ -169,7 +170,7 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 func TestARelayTellsWhomAPolicyRefusesAmongItsSubscribers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(closed("payments", 2, "service/web"), view.Adds)
+	s.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
 	relay := subscribe(t, dial(), "relay-1", nil).welcome().holding(closed("payments", 2, "service/web"))
 	relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "payments", Refused: 3}}}}})
 	eventually(t, "they are counted", func() bool { return s.Refused("payments") == 3 })

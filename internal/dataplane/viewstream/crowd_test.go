@@ -11,6 +11,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -47,7 +48,7 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 	const subscribers, services, rounds = 20, 4, 150
 	name := func(i int) string { return fmt.Sprint("s", i%services) }
 	for i := range services {
-		s.Publish(published(first, name(i), uint64(i+1), 3), view.Adds)
+		s.Publish(published(first, name(i), uint64(i+1), 3), viewdiff.Adds)
 	}
 	var followers sync.WaitGroup
 	t.Cleanup(followers.Wait) // once their streams have ended, which are cleanups of later
@@ -77,9 +78,9 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 	last := uint64(services)
 	for n := range rounds {
 		last++
-		nature := view.Adds
+		nature := viewdiff.Adds
 		if n%2 == 0 {
-			nature = view.Withdraws
+			nature = viewdiff.Withdraws
 		}
 		s.Publish(published(first, name(n), last, 2+n%3), nature)
 		looks[n%len(looks)](name(n))

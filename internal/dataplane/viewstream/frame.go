@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -16,7 +17,7 @@ import (
 // content, or from nothing.
 type frameKey struct {
 	base   view.Version
-	digest view.Digest
+	digest viewdiff.Digest
 }
 
 // frame is one change, encoded once for all who need it, as a message of its own
@@ -24,7 +25,7 @@ type frameKey struct {
 type frame struct {
 	base, to *view.Service // base may be nil
 	under    view.Epoch    // of the welcome that it is sent after
-	nature   view.Nature
+	nature   viewdiff.ChangeKind
 
 	single sync.Once
 	msg    grpc.PreparedMsg
@@ -36,7 +37,7 @@ type frame struct {
 }
 
 func (f *frame) proto() *pb.ViewChange {
-	change := f.to.ChangeFrom(f.base)
+	change := viewdiff.NewChange(f.base, f.to)
 	change.Nature = f.nature
 	return wire.ChangeProto(change, f.under)
 }

@@ -12,7 +12,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
 // scripted is a stream whose subscriber says what a fuzzer wrote: each message
@@ -69,11 +69,11 @@ func FuzzWhatASubscriberSays(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := viewstream.New(viewstream.Config{Peer: nameInMetadata})
 		s.Begin(first)
-		s.Publish(published(first, "a", 2, 1), view.Adds)
+		s.Publish(published(first, "a", 2, 1), viewdiff.Adds)
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs("name", "g")))
 		defer cancel()
 		_ = s.Subscribe(&scripted{ctx: ctx, in: in}) // an end like any other
-		s.Publish(published(first, "a", 3, 2), view.Withdraws)
+		s.Publish(published(first, "a", 3, 2), viewdiff.Withdraws)
 		for _, x := range s.Subscribers() {
 			if x.Name != "g" || x.Connected {
 				t.Fatalf("known after the stream: %+v", x)

@@ -16,6 +16,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -142,7 +143,7 @@ func (r *raw) add(services ...string) *raw {
 // holding names a service of which a view is held.
 func (r *raw) holding(s *view.Service) *raw {
 	r.t.Helper()
-	r.edit(&pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: s.Name, Held: wire.HeldProto(s.Version, s.Digest().String())}}})
+	r.edit(&pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: s.Name, Held: wire.HeldProto(s.Version, viewdiff.DigestOf(s).String())}}})
 	return r
 }
 
@@ -180,7 +181,7 @@ func (r *raw) welcome() *raw {
 	return r
 }
 
-func (r *raw) change() view.Change {
+func (r *raw) change() viewdiff.Change {
 	r.t.Helper()
 	m := r.next()
 	c, err := wire.Change(m.GetChange(), "", r.epoch)

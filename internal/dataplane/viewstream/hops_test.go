@@ -11,6 +11,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -59,7 +60,7 @@ func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
 	}
 	sub := entered(d.s, "x", held)
 	for f := d.s.take(sub); f != nil; f = d.s.take(sub) {
-		p := wire.ChangeProto(f.to.ChangeFrom(f.base), f.under)
+		p := wire.ChangeProto(viewdiff.NewChange(f.base, f.to), f.under)
 		c, err := wire.Change(p, "", d.s.epoch)
 		if err != nil {
 			t.Fatal(err)
@@ -120,7 +121,7 @@ func (d *door) follow(t *rapid.T, c *door, at time.Duration) {
 	}
 	d.s.Begin(c.s.epoch)
 	if v := d.as.held.Told(); v != nil && v.Epoch.Incarnation == c.s.epoch.Incarnation {
-		d.s.Publish(v, view.Adds)
+		d.s.Publish(v, viewdiff.Adds)
 	}
 }
 
@@ -143,7 +144,7 @@ func TestNoClientEverSeesAVersionFall(t *testing.T) {
 			for i := range rapid.IntRange(1, 6).Draw(t, "endpoints") {
 				v.Endpoints = append(v.Endpoints, view.Endpoint{ID: fmt.Sprintf("i%d", i), Weight: 1000, Verdict: view.Eligible})
 			}
-			d.s.Publish(v, view.Adds)
+			d.s.Publish(v, viewdiff.Adds)
 		}
 		publish(led)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
@@ -181,10 +182,10 @@ func TestAClientThatAlternatesBetweenAFreshAndAStaleRelayKeepsTheFreshViewAndIsS
 	fresh, stale := New(Config{Relay: true}), New(Config{Relay: true})
 	for _, s := range []*Server{fresh, stale} {
 		s.Begin(epoch)
-		s.Publish(published("a", 1, 3), view.Adds)
+		s.Publish(published("a", 1, 3), viewdiff.Adds)
 	}
 	newest := published("a", 9, 5)
-	fresh.Publish(newest, view.Adds)
+	fresh.Publish(newest, viewdiff.Adds)
 	for range 5 {
 		for _, s := range []*Server{stale, fresh} {
 			sub := entered(s, "x", newest)
@@ -195,7 +196,7 @@ func TestAClientThatAlternatesBetweenAFreshAndAStaleRelayKeepsTheFreshViewAndIsS
 		}
 	}
 	later := published("a", 10, 5)
-	stale.Publish(later, view.Adds)
+	stale.Publish(later, viewdiff.Adds)
 	sub := entered(stale, "x", newest)
 	if f := stale.take(sub); f == nil || f.to != later {
 		t.Error("once the stale relay is ahead it sends nothing")
@@ -206,12 +207,12 @@ func TestWhoSaysThatItHoldsNothingAndNamesAViewIsLetGo(t *testing.T) {
 	s := New(Config{})
 	s.Begin(epoch)
 	one := published("a", 1, 3)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	sub := &subscriber{s: s, role: "caller", name: "liar", wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
 	s.enter(sub, &pb.SubscribeHello{Name: "liar", HoldsNothing: true})
 	names := func() error {
 		return s.obey(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
-			Add: []*pb.Subscription{{Service: "a", Held: wire.HeldProto(one.Version, one.Digest().String())}},
+			Add: []*pb.Subscription{{Service: "a", Held: wire.HeldProto(one.Version, viewdiff.DigestOf(one).String())}},
 		}}})
 	}
 	if err := names(); err == nil {
@@ -260,16 +261,16 @@ func TestWhatWasDeletedWhileASubscriberWasAwayIsToldToItAsAChange(t *testing.T) 
 	s := New(Config{})
 	s.Begin(epoch)
 	held := published("a", 1, 4)
-	s.Publish(held, view.Adds)
-	s.Publish(published("a", 2, 3), view.Removes)
+	s.Publish(held, viewdiff.Adds)
+	s.Publish(published("a", 2, 3), viewdiff.Removes)
 	last := published("a", 3, 0)
 	last.Deleted = true
-	s.Publish(last, view.Removes)
+	s.Publish(last, viewdiff.Removes)
 	f := s.take(entered(s, "x", held))
 	if f == nil || f.base == nil {
 		t.Fatal("it is sent nothing, or all")
 	}
-	after, err := held.Apply(f.to.ChangeFrom(f.base))
+	after, err := viewdiff.Apply(held, viewdiff.NewChange(f.base, f.to))
 	if err != nil || !after.Deleted || len(after.Endpoints) != 0 {
 		t.Errorf("it holds %+v: %v", after, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,8 +18,8 @@ func BenchmarkMayPick(b *testing.B) {
 			s := New(Config{})
 			s.Begin(e)
 			one := &view.Service{Name: "a", Epoch: e, Version: at(1), Endpoints: []view.Endpoint{{ID: "i", Weight: 1000, Verdict: view.Eligible}}}
-			s.Publish(one, view.Adds)
-			s.Publish(&view.Service{Name: "a", Epoch: e, Version: at(2)}, view.Removes)
+			s.Publish(one, viewdiff.Adds)
+			s.Publish(&view.Service{Name: "a", Epoch: e, Version: at(2)}, viewdiff.Removes)
 			t := s.topics["a"]
 			for i := range 60_000 {
 				h := &holding{sub: &subscriber{s: s, role: "service", name: fmt.Sprint(i)}, topic: t, applied: at(2)}

@@ -7,7 +7,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
 // mayPick the last of three instances, or who.
@@ -18,7 +18,7 @@ func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *te
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
 	s.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	c := dial()
 	web, job := subscribe(t, c, "service/web", nil).welcome().holding(one), subscribe(t, c, "caller/job", nil).welcome().holding(one)
 	subscribe(t, c, "gateway/gw", nil).welcome().holding(one)
@@ -26,7 +26,7 @@ func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *te
 	if got := mayPick(s); got != "the view, which names it still" {
 		t.Errorf("before: %s", got)
 	}
-	s.Publish(two, view.Removes)
+	s.Publish(two, viewdiff.Removes)
 	if p := s.MayPick("a", []string{"i0002"}); p.Callers != 2 || p.For != routing.Grace {
 		t.Errorf("published: %+v", p)
 	}
@@ -41,9 +41,9 @@ func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *te
 		t.Errorf("when the time has passed: %s", got)
 	}
 	// It comes back into the views, and goes again.
-	s.Publish(published(first, "a", 3, 3), view.Adds)
+	s.Publish(published(first, "a", 3, 3), viewdiff.Adds)
 	four := published(first, "a", 4, 2)
-	s.Publish(four, view.Removes)
+	s.Publish(four, viewdiff.Removes)
 	web.applied(two, "")
 	job.applied(four, "")
 	eventually(t, "an earlier view without it is none", func() bool { return mayPick(s) == "1 caller (service/web)" })
@@ -54,7 +54,7 @@ func TestWhoLeftAMomentAgoMayPickByWhatItHeldUntilItIsBackOrTheTimeHasPassed(t *
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
 	s.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	clock.move(routing.Grace) // long after it began
 	c := dial()
 	web := subscribe(t, c, "service/web", nil).welcome().holding(one)
@@ -62,7 +62,7 @@ func TestWhoLeftAMomentAgoMayPickByWhatItHeldUntilItIsBackOrTheTimeHasPassed(t *
 	web.crash()
 	eventually(t, "it left", func() bool { return s.Connected() == 0 })
 	clock.move(10 * time.Second)
-	s.Publish(two, view.Removes)
+	s.Publish(two, viewdiff.Removes)
 	if got := mayPick(s); got != "1 caller (1 of service/web, disconnected)" {
 		t.Errorf("it left ten seconds ago: %s", got)
 	}
@@ -77,7 +77,7 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
 	s.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	clock.move(routing.Grace) // long after it began
 	r := subscribe(t, dial(), "relay-1", nil).welcome().holding(one)
 	tell := func(at ...uint32) { // :: counter-1 → subscribers
@@ -94,7 +94,7 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 	}
 	tell(40)
 	eventually(t, "its subscribers count", func() bool { p, _ := s.Propagation("a"); return p.Callers == 40 })
-	s.Publish(two, view.Removes)
+	s.Publish(two, viewdiff.Removes)
 	if got := mayPick(s); got != "41 callers (relay/relay-1 itself, 40 at relay/relay-1)" {
 		t.Errorf("published: %s", got)
 	}
@@ -117,7 +117,7 @@ func TestUnderANewLeaderThoseWhoAreNotBackYetAreWaitedFor(t *testing.T) {
 	s.Remember(2, map[string]int{"a": 2})
 	s.Begin(second)
 	current := published(second, "a", 1, 2)
-	s.Publish(current, view.Adds)
+	s.Publish(current, viewdiff.Adds)
 	subscribe(t, dial(), "caller/new", nil).welcome().add("a").applied(current, "")
 	subscribe(t, dial(), "caller/old", nil).welcome().holding(published(first, "a", 1, 3)).applied(current, "")
 	eventually(t, "both acknowledge", func() bool { return holders(s, "a") == "new 2/1 current, old 2/1 current" })

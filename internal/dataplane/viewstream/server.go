@@ -18,6 +18,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -195,14 +196,14 @@ func (s *Server) currentLocked(e view.Epoch) bool {
 // Views that take traffic from trouble go before others that wait to be sent.
 // What is not of the present epoch, or lower than before, is ignored. The view
 // is not to be changed afterwards.
-func (s *Server) Publish(v *view.Service, nature view.Nature) {
-	for _, sub := range s.publish(v, v.Digest(), nature) { // without the lock, which all who are woken take
+func (s *Server) Publish(v *view.Service, nature viewdiff.ChangeKind) {
+	for _, sub := range s.publish(v, viewdiff.DigestOf(v), nature) { // without the lock, which all who are woken take
 		sub.stir()
 	}
 }
 
 // publish returns who has something to send now.
-func (s *Server) publish(v *view.Service, digest view.Digest, nature view.Nature) (stirred []*subscriber) {
+func (s *Server) publish(v *view.Service, digest viewdiff.Digest, nature viewdiff.ChangeKind) (stirred []*subscriber) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.currentLocked(v.Epoch) {

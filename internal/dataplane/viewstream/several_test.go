@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -16,7 +17,7 @@ func knowing(name string) *pb.SubscribeHello {
 }
 
 // changes is the next message of changes.
-func (r *raw) changes() (out []view.Change) {
+func (r *raw) changes() (out []viewdiff.Change) {
 	r.t.Helper()
 	m := r.next()
 	all := m.GetChanges().GetChanges()
@@ -42,14 +43,14 @@ func TestWhoKnowsOfSeveralIsSentAllThatItLacksInOneMessage(t *testing.T) {
 	published := map[string]*view.Service{}
 	for i, name := range []string{"a", "b", "c"} {
 		published[name] = published1(name, uint64(i+1))
-		s.Publish(published[name], view.Adds)
+		s.Publish(published[name], viewdiff.Adds)
 	}
 	got := subscribe(t, dial(), "g", knowing("g")).welcome().add("a", "b", "c").changes()
 	if len(got) != 3 {
 		t.Fatalf("the first message has %d changes", len(got))
 	}
 	for _, c := range got {
-		if held, err := (*view.Service)(nil).Apply(c); err != nil || held.Digest() != published[c.Service].Digest() {
+		if held, err := viewdiff.Apply(nil, c); err != nil || viewdiff.DigestOf(held) != viewdiff.DigestOf(published[c.Service]) {
 			t.Errorf("of %s came %+v: %v", c.Service, c, err)
 		}
 	}
@@ -71,7 +72,7 @@ func TestAStalledSubscriberIsSentOneChangeOfEachServiceFromWhatItHolds(t *testin
 			counter++
 			v := published(first, name, counter, 1)
 			v.Endpoints[0].Zone = fmt.Sprint(counter, strings.Repeat(" ", 40<<10))
-			s.Publish(v, view.Withdraws)
+			s.Publish(v, viewdiff.Withdraws)
 		}
 	}
 	publish()

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -28,7 +29,7 @@ func entered(s *Server, name string, holds ...*view.Service) *subscriber {
 	sub := &subscriber{s: s, role: "gateway", name: name, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
 	s.enter(sub, &pb.SubscribeHello{Name: name})
 	for _, v := range holds {
-		held := &pb.Subscription{Service: v.Name, Held: wire.HeldProto(v.Version, v.Digest().String())}
+		held := &pb.Subscription{Service: v.Name, Held: wire.HeldProto(v.Version, viewdiff.DigestOf(v).String())}
 		if v.Version.Zero() {
 			held.Held = nil
 		}
@@ -43,11 +44,11 @@ func TestAChangeIsEncodedOnceForAllWhoHoldTheSame(t *testing.T) {
 	s := New(Config{})
 	s.Begin(epoch)
 	one, two := published("a", 1, 3), published("a", 2, 4)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	// Two by what they say that they hold, one by what it was sent, two with nothing.
 	x, y, z := entered(s, "x", one), entered(s, "y", one), entered(s, "z", &view.Service{Name: "a"})
 	s.take(z)
-	s.Publish(two, view.Adds)
+	s.Publish(two, viewdiff.Adds)
 	f := s.take(x)
 	if f == nil || f != s.take(y) || f != s.take(z) {
 		t.Error("a change from one version to another is not shared")
@@ -67,10 +68,10 @@ func TestWhatIsUrgentGoesBeforeWhatWaits(t *testing.T) {
 	x := entered(s, "x", &view.Service{Name: "a"}, &view.Service{Name: "b"}, &view.Service{Name: "c"})
 	for s.take(x) != nil {
 	}
-	s.Publish(published("a", 1, 1), view.Adds)
-	s.Publish(published("b", 2, 1), view.Adds)
-	s.Publish(published("c", 3, 1), view.Withdraws)
-	s.Publish(published("b", 4, 1), view.Withdraws)
+	s.Publish(published("a", 1, 1), viewdiff.Adds)
+	s.Publish(published("b", 2, 1), viewdiff.Adds)
+	s.Publish(published("c", 3, 1), viewdiff.Withdraws)
+	s.Publish(published("b", 4, 1), viewdiff.Withdraws)
 	var got []string
 	for f := s.take(x); f != nil; f = s.take(x) {
 		got = append(got, fmt.Sprint(f.to.Name, f.to.Version.Counter))
@@ -95,10 +96,10 @@ func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 	s.next(x, nil) // the welcome
 	s.next(y, nil)
 	x.several, y.several = true, true
-	s.Publish(published("a", 1, 1), view.Adds)
-	s.Publish(published("b", 2, 2), view.Adds)
-	s.Publish(published("c", 3, 3), view.Withdraws)
-	s.Publish(published("b", 4, 4), view.Withdraws)
+	s.Publish(published("a", 1, 1), viewdiff.Adds)
+	s.Publish(published("b", 2, 2), viewdiff.Adds)
+	s.Publish(published("c", 3, 3), viewdiff.Withdraws)
+	s.Publish(published("b", 4, 4), viewdiff.Withdraws)
 	mine, others := s.takeAll(x), s.takeAll(y)
 	m, err := together(mine)
 	if err != nil {
@@ -145,7 +146,7 @@ func TestOneMessageIsBounded(t *testing.T) {
 		x.several = true
 		for i := range c.services {
 			v := published(fmt.Sprint(c, i), 1, c.endpoints)
-			s.Publish(v, view.Adds)
+			s.Publish(v, viewdiff.Adds)
 			if err := s.obey(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: v.Name}}}}}); err != nil {
 				t.Fatal(err)
 			}
@@ -160,9 +161,9 @@ func TestKeptViewsAreBounded(t *testing.T) {
 	s := New(Config{})
 	s.Begin(epoch)
 	for n := range uint64(200) {
-		s.Publish(published("small", n+1, 1), view.Adds)
+		s.Publish(published("small", n+1, 1), viewdiff.Adds)
 		if n < 5 {
-			s.Publish(published("large", n+1, mostEndpoints/3), view.Adds)
+			s.Publish(published("large", n+1, mostEndpoints/3), viewdiff.Adds)
 		}
 	}
 	if small, large := len(s.topics["small"].recent), len(s.topics["large"].recent); small != mostRecent || large != 3 {
@@ -243,7 +244,7 @@ func TestBeatsAreFewerWhereThereAreManySubscribersAndOnlyForWhoKnows(t *testing.
 func TestWhoCameTogetherIsToldTogetherAndWhoLeftIsNotTold(t *testing.T) {
 	s := New(Config{})
 	s.Begin(epoch)
-	s.Publish(published("a", 1, 3), view.Adds)
+	s.Publish(published("a", 1, 3), viewdiff.Adds)
 	var all []*subscriber
 	for i := range 6 {
 		all = append(all, entered(s, fmt.Sprint(i), &view.Service{Name: "a"}))
@@ -258,11 +259,11 @@ func TestWhoCameTogetherIsToldTogetherAndWhoLeftIsNotTold(t *testing.T) {
 	s.take(all[6])
 	two := published("a", 2, 4)
 	want := []*subscriber{all[1], all[2], all[4], all[6]}
-	if got := s.publish(two, two.Digest(), view.Adds); !slices.Equal(got, want) {
+	if got := s.publish(two, viewdiff.DigestOf(two), viewdiff.Adds); !slices.Equal(got, want) {
 		t.Errorf("%d are told, in another order", len(got))
 	}
 	three := published("a", 3, 5)
-	if got := s.publish(three, three.Digest(), view.Adds); len(got) != 0 {
+	if got := s.publish(three, viewdiff.DigestOf(three), viewdiff.Adds); len(got) != 0 {
 		t.Errorf("%d are woken again before they looked", len(got))
 	}
 }
@@ -270,7 +271,7 @@ func TestWhoCameTogetherIsToldTogetherAndWhoLeftIsNotTold(t *testing.T) {
 func TestWhoTakesAChangeOrAcknowledgesOneWaitsForNobodyWhoDoesSo(t *testing.T) {
 	s := New(Config{})
 	s.Begin(epoch)
-	s.Publish(published("a", 1, 3), view.Adds)
+	s.Publish(published("a", 1, 3), viewdiff.Adds)
 	x := entered(s, "x", &view.Service{Name: "a"})
 	s.next(x, nil) // the welcome
 	s.mu.RLock()   // as another that does so, and is slow

@@ -15,6 +15,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/view"
@@ -79,7 +80,7 @@ type holding struct {
 	dropped       bool // no longer wanted
 
 	version view.Version // as it said, or as was sent since
-	digest  view.Digest
+	digest  viewdiff.Digest
 	sent    *view.Service // nil: what it holds is only known by what it said
 	waits   bool          // in urgent or rest
 	hurries bool          // in urgent
@@ -433,7 +434,7 @@ func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
 	}
 	h.version, h.sent, h.objection, h.barred = wire.Version(a.GetHeld().GetVersion()), nil, "", false
 	var err error
-	if h.digest, err = view.ParseDigest(a.GetHeld().GetDigest()); err != nil || h.version.Incarnation != s.epoch.Incarnation {
+	if h.digest, err = viewdiff.ParseDigest(a.GetHeld().GetDigest()); err != nil || h.version.Incarnation != s.epoch.Incarnation {
 		h.version = view.Version{} // it holds something that is not known here
 	}
 	h.applied = h.version

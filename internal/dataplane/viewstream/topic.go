@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -18,9 +19,9 @@ type topic struct {
 
 	name    string
 	newest  *view.Service
-	digest  view.Digest   // of newest
-	at      time.Duration // when newest was published
-	recent  []retained    // the newest is last
+	digest  viewdiff.Digest // of newest
+	at      time.Duration   // when newest was published
+	recent  []retained      // the newest is last
 	frames  map[frameKey]*frame
 	holders holders
 	barred  map[*subscriber]struct{} // that hold nothing, by its policy
@@ -33,9 +34,9 @@ type topic struct {
 
 type retained struct {
 	view   *view.Service
-	digest view.Digest
-	nature view.Nature   // of the way from the one before
-	at     time.Duration // when it was published
+	digest viewdiff.Digest
+	nature viewdiff.ChangeKind // of the way from the one before
+	at     time.Duration       // when it was published
 }
 
 const (
@@ -45,7 +46,7 @@ const (
 	mostEndpoints = 50_000
 )
 
-func (t *topic) publish(v *view.Service, digest view.Digest, nature view.Nature, now time.Duration) {
+func (t *topic) publish(v *view.Service, digest viewdiff.Digest, nature viewdiff.ChangeKind, now time.Duration) {
 	t.newest, t.digest, t.at = v, digest, now
 	t.recent = append(t.recent, retained{v, digest, nature, now})
 	kept, endpoints := 0, 0
@@ -61,7 +62,7 @@ func (t *topic) publish(v *view.Service, digest view.Digest, nature view.Nature,
 
 // base is the view that a subscriber says it holds; nil where its content is
 // not at hand. Who holds the content of the newest needs only the new number.
-func (t *topic) base(v view.Version, digest view.Digest) *view.Service {
+func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
 	if v.Zero() || v.Against(t.newest.Version) == view.Foreign || v.Against(t.newest.Version) == view.Newer {
 		return nil
 	}
@@ -79,7 +80,7 @@ func (t *topic) base(v view.Version, digest view.Digest) *view.Service {
 }
 
 // frame is the change from a view that is at hand, or from nothing.
-func (t *topic) frame(base *view.Service, digest view.Digest, under view.Epoch) *frame {
+func (t *topic) frame(base *view.Service, digest viewdiff.Digest, under view.Epoch) *frame {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := frameKey{}
@@ -95,9 +96,9 @@ func (t *topic) frame(base *view.Service, digest view.Digest, under view.Epoch) 
 }
 
 // nature of the way from a view to the newest.
-func (t *topic) nature(base *view.Service) (n view.Nature) {
+func (t *topic) nature(base *view.Service) (n viewdiff.ChangeKind) {
 	if base == nil {
-		return view.Adds
+		return viewdiff.Adds
 	}
 	for _, r := range slices.Backward(t.recent) {
 		if r.view.Version.Against(base.Version) != view.Newer {

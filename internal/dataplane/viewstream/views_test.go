@@ -12,26 +12,27 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestASubscriberIsSentTheServicesThatItNamesWhileItNamesThem(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "a", 1, 3), view.Adds)
+	s.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a", "b")
 	if c := r.change(); c.Service != "a" || !c.Full() || len(c.Put) != 3 {
 		t.Errorf("first: %+v", c)
 	}
-	s.Publish(published(first, "c", 2, 1), view.Adds)
-	s.Publish(published(first, "b", 3, 1), view.Adds)
+	s.Publish(published(first, "c", 2, 1), viewdiff.Adds)
+	s.Publish(published(first, "b", 3, 1), viewdiff.Adds)
 	if c := r.change(); c.Service != "b" || !c.Full() {
 		t.Errorf("of one that was published later: %+v", c)
 	}
 	r.edit(&pb.SubscriptionEdit{Drop: []string{"a"}})
 	eventually(t, "it is dropped", func() bool { return len(s.Holders("a")) == 0 })
-	s.Publish(published(first, "a", 4, 2), view.Adds)
-	s.Publish(published(first, "b", 5, 2), view.Adds)
+	s.Publish(published(first, "a", 4, 2), viewdiff.Adds)
+	s.Publish(published(first, "b", 5, 2), viewdiff.Adds)
 	if c := r.change(); c.Service != "b" || len(c.Put) != 1 {
 		t.Errorf("after a was dropped: %+v", c)
 	}
@@ -45,7 +46,7 @@ func TestWhoIsBehindIsSentOneChangeFromTheVersionThatItHolds(t *testing.T) {
 	s.Begin(second)
 	one, two, three := published(second, "a", 1, 9), published(second, "a", 2, 5), published(second, "a", 3, 10)
 	for _, v := range []*view.Service{one, two, three} {
-		s.Publish(v, view.Adds)
+		s.Publish(v, viewdiff.Adds)
 	}
 	foreign := published(view.Epoch{Incarnation: "other", Number: 1}, "a", 1, 9)
 	forged := published(second, "a", 2, 4)
@@ -62,7 +63,7 @@ func TestWhoIsBehindIsSentOneChangeFromTheVersionThatItHolds(t *testing.T) {
 			if got.Full() != c.full {
 				t.Fatalf("sent %+v", got)
 			}
-			if after, err := c.held.Apply(got); err != nil || after.Digest() != three.Digest() || after.Version != three.Version {
+			if after, err := viewdiff.Apply(c.held, got); err != nil || viewdiff.DigestOf(after) != viewdiff.DigestOf(three) || after.Version != three.Version {
 				t.Errorf("it does not lead to the newest: %v", err)
 			}
 			if !c.full && len(got.Put)+len(got.Gone) != 1 {
@@ -76,13 +77,13 @@ func TestWhoIsCurrentAfterAChangeOfLeaderIsSentOnlyTheNewNumber(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	held := published(first, "payments", 812, 300)
 	s.Begin(second)
-	s.Publish(published(second, "payments", 4, 300), view.Adds)
+	s.Publish(published(second, "payments", 4, 300), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(held)
 	m := r.next()
 	if n := proto.Size(m); m.GetChange() == nil || n+5 > 100 { // 5 bytes are gRPC's own
 		t.Errorf("sent %d bytes: %v", n, m)
 	}
-	s.Publish(published(second, "payments", 5, 301), view.Adds)
+	s.Publish(published(second, "payments", 5, 301), viewdiff.Adds)
 	if c := r.change(); c.Full() || len(c.Put) != 1 || c.Base.Counter != 4 {
 		t.Errorf("then: %+v", c)
 	}
@@ -92,8 +93,8 @@ func TestWhoHoldsTheNewestIsSentNothing(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
 	a := published(first, "a", 1, 3)
-	s.Publish(a, view.Adds)
-	s.Publish(published(first, "b", 2, 1), view.Adds)
+	s.Publish(a, viewdiff.Adds)
+	s.Publish(published(first, "b", 2, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(a).add("b")
 	if c := r.change(); c.Service != "b" {
 		t.Errorf("sent %+v", c)
@@ -106,7 +107,7 @@ func TestWhoHoldsTheNewestIsSentNothing(t *testing.T) {
 func TestASubscriberThatLostItsPlaceAsksForTheWholeView(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "a", 1, 3), view.Adds)
+	s.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a")
 	r.change()
 	if c := r.add("a").change(); !c.Full() || len(c.Put) != 3 {
@@ -117,7 +118,7 @@ func TestASubscriberThatLostItsPlaceAsksForTheWholeView(t *testing.T) {
 func TestNamesThatNobodySubscribesToAnyMoreTakeNoRoom(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), view.Adds)
+	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome()
 	for round := range 10 {
 		var names []string
@@ -150,8 +151,8 @@ func TestMoreServicesThanOneMayHoldAreRefusedByName(t *testing.T) {
 	if refused[""] != "it has no name" || !strings.Contains(refused["s09999"], "at most 2,000") || refused["s01999"] != "" {
 		t.Errorf("refused %d: %q, %q, %q", len(refused), refused[""], refused["s09999"], refused["s01999"])
 	}
-	s.Publish(published(first, "s02000", 1, 1), view.Adds)
-	s.Publish(published(first, "s01999", 2, 1), view.Adds)
+	s.Publish(published(first, "s02000", 1, 1), viewdiff.Adds)
+	s.Publish(published(first, "s01999", 2, 1), viewdiff.Adds)
 	if c := r.change(); c.Service != "s01999" {
 		t.Errorf("sent %s", c.Service)
 	}
@@ -164,7 +165,7 @@ func TestMoreServicesThanOneMayHoldAreRefusedByName(t *testing.T) {
 func TestAStalledSubscriberNeverDelaysAnother(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), view.Adds)
+	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	stalled := subscribe(t, dial(), "stalled", nil).welcome().add("a")
 	stalled.change()
 	reads := subscribe(t, dial(), "reads", nil).welcome().add("a")
@@ -173,7 +174,7 @@ func TestAStalledSubscriberNeverDelaysAnother(t *testing.T) {
 	for n := uint64(2); n <= last; n++ {
 		v := published(first, "a", n, 1)
 		v.Endpoints[0].Zone = fmt.Sprint(n, strings.Repeat(" ", 100<<10))
-		s.Publish(v, view.Withdraws)
+		s.Publish(v, viewdiff.Withdraws)
 		if c := reads.change(); c.To.Counter != n {
 			t.Fatalf("version %d was published, %s came", n, c.To)
 		}
@@ -195,7 +196,7 @@ func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(second)
 	one := published(second, "a", 1, 3)
-	s.Publish(one, view.Adds)
+	s.Publish(one, viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(published(first, "a", 9, 3))
 	eventually(t, "it is known by what it says that it holds", func() bool { return holders(s, "a") == "g 1/9" })
 	r.change()
@@ -206,7 +207,7 @@ func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 	eventually(t, "what it says of the future was heard", func() bool { return len(s.Holders("b")) == 1 })
 	two := published(second, "a", 2, 3)
 	two.Endpoints[0].Weight = 0
-	s.Publish(two, view.Withdraws)
+	s.Publish(two, viewdiff.Withdraws)
 	r.change()
 	if got := holders(s, "a"); got != "g 2/1" {
 		t.Errorf("before it acknowledges the next: %s", got)
@@ -225,7 +226,7 @@ func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 func TestASubscriberTooOldForAFeatureIsTold(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), view.Adds)
+	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", &pb.SubscribeHello{Name: "g", Features: []string{"marks", "zones", "tags", "of a later program"}})
 	if missing := r.next().GetWelcome().GetMissing(); !slices.Equal(missing, []string{"out", "shed", "shares"}) {
 		t.Errorf("told that it lacks %v", missing)
@@ -245,17 +246,17 @@ func TestWhereNoViewsArePublishedSubscribersAreSentAway(t *testing.T) {
 		t.Errorf("before the beginning: %v, %v", refusal, err)
 	}
 	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), view.Adds)
+	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a")
 	r.change()
 	s.End()
 	if refusal, err := r.ended(); refusal.GetLeader() != "10.0.0.2:7700" || status.Code(err) != codes.Aborted {
 		t.Errorf("at the end: %v, %v", refusal, err)
 	}
-	s.Publish(published(first, "a", 2, 1), view.Adds)
+	s.Publish(published(first, "a", 2, 1), viewdiff.Adds)
 	s.Begin(second)
-	s.Publish(published(first, "a", 3, 1), view.Adds)
-	s.Publish(published(second, "b", 1, 1), view.Adds)
+	s.Publish(published(first, "a", 3, 1), viewdiff.Adds)
+	s.Publish(published(second, "b", 1, 1), viewdiff.Adds)
 	if c := subscribe(t, dial(), "g", nil).welcome().add("a", "b").change(); c.Service != "b" || c.Epoch != second {
 		t.Errorf("what an earlier epoch published is sent: %+v", c)
 	}
@@ -284,8 +285,8 @@ func TestASubscriberHasOneStreamAndSpeaksForItself(t *testing.T) {
 func TestALowerViewIsNeverSent(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
-	s.Publish(published(first, "a", 5, 1), view.Adds)
-	s.Publish(published(first, "a", 4, 2), view.Adds)
+	s.Publish(published(first, "a", 5, 1), viewdiff.Adds)
+	s.Publish(published(first, "a", 4, 2), viewdiff.Adds)
 	if c := subscribe(t, dial(), "g", nil).welcome().add("a").change(); c.To.Counter != 5 {
 		t.Errorf("sent %s", c.To)
 	}

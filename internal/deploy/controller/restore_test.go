@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -28,7 +29,7 @@ type cachingClient struct {
 	unacknowledged atomic.Bool
 }
 
-func (c *cachingClient) Publish(v *view.Service, _ view.Nature) { c.cached.Store(v) }
+func (c *cachingClient) Publish(v *view.Service, _ viewdiff.ChangeKind) { c.cached.Store(v) }
 
 func (c *cachingClient) MayPick(string, []string) routing.Pickers {
 	if c.unacknowledged.Load() {

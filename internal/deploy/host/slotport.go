@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // portFor claims the port for a slot's next process. A slot keeps its port, so that cached views
@@ -98,7 +98,7 @@ func reserve(addr netip.AddrPort) (release func(), err error) {
 func (p *ports) reclaim(addr netip.AddrPort, instance string) error {
 	var unavailable error
 	transfer := func(e *portEntry) bool {
-		if own := e.Holder == p.holder && view.SameSlot(e.Instance, instance); !own && !p.isFree(*e) {
+		if own := e.Holder == p.holder && naming.SameSlot(e.Instance, instance); !own && !p.isFree(*e) {
 			unavailable = errors.New("the port belongs to another slot")
 			return false
 		}

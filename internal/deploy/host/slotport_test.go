@@ -9,8 +9,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 func crash(t *testing.T, in *pb.InstanceReport) {
@@ -39,7 +39,7 @@ func TestSlot_KeepsItsPort(t *testing.T) {
 	check := func(after string) {
 		t.Helper()
 		next := r.awaitSuccessor(t, current)
-		if next.GetAddress() != current.GetAddress() || !view.SameSlot(next.GetId(), current.GetId()) {
+		if next.GetAddress() != current.GetAddress() || !naming.SameSlot(next.GetId(), current.GetId()) {
 			t.Errorf("after %s: %s at %s replaced %s at %s",
 				after, next.GetId(), next.GetAddress(), current.GetId(), current.GetAddress())
 		}

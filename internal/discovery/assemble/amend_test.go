@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -51,7 +52,7 @@ func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
 			if d := cmp.Diff(whole.Assemble(r, members), got, cmpopts.IgnoreUnexported(Assembly{})); d != "" {
 				t.Fatalf("assembled and amended (%t):\n%s", ok, d)
 			}
-			short, long := got.From(before), view.Between(before, &got.View)
+			short, long := got.From(before), viewdiff.Between(before, &got.View)
 			if !reflect.DeepEqual(short, long) {
 				t.Fatalf("amended (%t): diff = %v, want %v", ok, short, long)
 			}
@@ -88,27 +89,27 @@ func TestAnAmendedViewLeavesThePublishedOneAsItIs(t *testing.T) {
 	a := Assembler{}
 	members := fleet("r", "a", 4)
 	before := a.Assemble(route("r"), members).View
-	kept := before.Digest()
+	kept := viewdiff.DigestOf(&before)
 	members[2].Verdict, members[2].Weight = view.Ineligible, 0
 	after, ok := a.Amend(members, []int32{2})
 	if !ok || after.View.Endpoints[2].In() || after.View.Marks[0].In != 3 {
 		t.Fatalf("amended %t: %+v", ok, after.View)
 	}
-	if before.Digest() != kept {
+	if viewdiff.DigestOf(&before) != kept {
 		t.Error("the published view was changed")
 	}
 }
 
 func TestAChangeThatIsOutOfOrderIsRefused(t *testing.T) {
-	for name, c := range map[string]view.Change{
+	for name, c := range map[string]viewdiff.Change{
 		"put":   {Put: []view.Endpoint{{ID: "b"}, {ID: "a"}}},
 		"twice": {Put: []view.Endpoint{{ID: "a"}, {ID: "a"}}},
 		"gone":  {Gone: []string{"b", "a"}},
 	} {
 		c.Service = "s"
 		made := view.Service{Name: "s", Endpoints: c.Put}
-		c.Digest = made.Digest()
-		if _, err := (*view.Service)(nil).Apply(c); !errors.Is(err, view.ErrMalformed) {
+		c.Digest = viewdiff.DigestOf(&made)
+		if _, err := viewdiff.Apply(nil, c); !errors.Is(err, viewdiff.ErrMalformed) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

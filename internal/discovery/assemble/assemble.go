@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -213,11 +214,11 @@ func (a *Assembler) Floor() view.GuardFloor {
 
 // From is the way to the assembled view. Where that was amended from the one at
 // hand only what was amended is looked at.
-func (a *Assembly) From(from *view.Service) view.Way {
+func (a *Assembly) From(from *view.Service) viewdiff.Diff {
 	if from == nil || a.amended == nil || !same(from.Endpoints, a.amended) {
-		return view.Between(from, &a.View)
+		return viewdiff.Between(from, &a.View)
 	}
-	return view.BetweenAt(from, &a.View, a.places)
+	return viewdiff.BetweenAt(from, &a.View, a.places)
 }
 
 // same says that both are one array.

@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -199,15 +200,15 @@ func TestADeltaLeadsToTheSameContent(t *testing.T) {
 			}
 			views = append(views, s)
 		}
-		one, two := views[1].ChangeFrom(views[0]), views[2].ChangeFrom(views[1])
-		at, err := views[0].Apply(one)
-		if err != nil || at.Digest() != views[1].Digest() {
+		one, two := viewdiff.NewChange(views[0], views[1]), viewdiff.NewChange(views[1], views[2])
+		at, err := viewdiff.Apply(views[0], one)
+		if err != nil || viewdiff.DigestOf(at) != viewdiff.DigestOf(views[1]) {
 			t.Fatalf("one change: %v", err)
 		}
-		if at, err = at.Apply(two); err != nil || at.Digest() != views[2].Digest() {
+		if at, err = viewdiff.Apply(at, two); err != nil || viewdiff.DigestOf(at) != viewdiff.DigestOf(views[2]) {
 			t.Fatalf("a second change: %v", err)
 		}
-		if _, err = views[1].Apply(one); err == nil {
+		if _, err = viewdiff.Apply(views[1], one); err == nil {
 			t.Fatal("a change was applied to another base than its own")
 		}
 	})
@@ -218,7 +219,7 @@ func TestEveryFieldIsPartOfAViewsDigest(t *testing.T) {
 		Name: "s", Endpoints: []view.Endpoint{{ID: "i", Revision: "r", Address: "a", Zone: "z", Weight: 1, Verdict: view.Eligible}},
 		Marks: []view.ZoneMark{{Group: "g", Zone: "z", Counted: 1, In: 1}},
 	}
-	seen := map[view.Digest]string{full.Digest(): "unchanged"}
+	seen := map[viewdiff.Digest]string{viewdiff.DigestOf(&full): "unchanged"}
 	for name, change := range map[string]func(*view.Service, *view.Endpoint, *view.ZoneMark){
 		"name": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneMark) { s.Name = "t" }, "deleted": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneMark) { s.Deleted = true },
 		"empty": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneMark) { s.Empty = true }, "id": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.ID = "x" },
@@ -233,13 +234,13 @@ func TestEveryFieldIsPartOfAViewsDigest(t *testing.T) {
 		s := full
 		s.Endpoints, s.Marks = slices.Clone(full.Endpoints), slices.Clone(full.Marks)
 		change(&s, &s.Endpoints[0], &s.Marks[0])
-		if other, same := seen[s.Digest()]; same {
+		if other, same := seen[viewdiff.DigestOf(&s)]; same {
 			t.Errorf("the digest does not tell %q from %q", name, other)
 		}
-		seen[s.Digest()] = name
+		seen[viewdiff.DigestOf(&s)] = name
 	}
 	full.Version, full.Epoch = view.Version{Incarnation: "i"}, view.Epoch{Incarnation: "i"}
-	if seen[full.Digest()] != "unchanged" {
+	if seen[viewdiff.DigestOf(&full)] != "unchanged" {
 		t.Error("the version is part of the digest")
 	}
 }
@@ -248,10 +249,10 @@ func TestMarksThatDidNotChangeAreNotSentAgain(t *testing.T) {
 	marks := []view.ZoneMark{{Group: "r", Counted: 2, In: 2}}
 	before := &view.Service{Name: "s", Version: view.Version{Incarnation: "i", Counter: 1}, Marks: marks}
 	after := &view.Service{Name: "s", Version: view.Version{Incarnation: "i", Counter: 2}, Marks: slices.Clone(marks)}
-	if c := after.ChangeFrom(before); len(c.Marks) != 0 || !c.SameMarks {
+	if c := viewdiff.NewChange(before, after); len(c.Marks) != 0 || !c.SameMarks {
 		t.Errorf("the change holds %+v", c)
 	}
-	if c := after.ChangeFrom(nil); len(c.Marks) != 1 || c.SameMarks {
+	if c := viewdiff.NewChange(nil, after); len(c.Marks) != 1 || c.SameMarks {
 		t.Errorf("the whole view holds %+v", c)
 	}
 }
@@ -314,9 +315,9 @@ func TestTroubleIsUrgentAndARemovalByPlanNeverPassesAnAddition(t *testing.T) {
 	}
 }
 
-func urgentOf(published, target *view.Service, planned view.Planned) (*view.Service, bool) {
-	w := view.Between(published, target)
-	t := w.Trouble(planned)
+func urgentOf(published, target *view.Service, planned viewdiff.Planned) (*view.Service, bool) {
+	w := viewdiff.Between(published, target)
+	t := w.Urgent(planned)
 	return t.View(), t.Any()
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -15,12 +16,12 @@ func TestWhatAPolicySaysIsToldWithEveryChangeAndInNoDigest(t *testing.T) {
 	now.Version.Counter, now.AnyZone, now.Callers = 2, true, []string{"caller/x"}
 	now.Tags = []view.Tag{{"canary", []string{"s-00002"}}}
 	now.Shares = []view.Share{{100, []string{"s-00001"}}, {0, []string{"s-00002"}}}
-	if now.Digest() != old.Digest() {
+	if viewdiff.DigestOf(&now) != viewdiff.DigestOf(old) {
 		t.Error("a policy is in the digest")
 	}
 	for _, from := range []*view.Service{nil, old} {
-		got, err := from.Apply(now.ChangeFrom(from))
-		if err != nil || !got.AnyZone || !slices.Equal(got.Callers, now.Callers) || !view.EqualTags(got.Tags, now.Tags) || !view.EqualShares(got.Shares, now.Shares) {
+		got, err := viewdiff.Apply(from, viewdiff.NewChange(from, &now))
+		if err != nil || !got.AnyZone || !slices.Equal(got.Callers, now.Callers) || !viewdiff.EqualTags(got.Tags, now.Tags) || !viewdiff.EqualShares(got.Shares, now.Shares) {
 			t.Errorf("from %v: %+v, %v", from, got, err)
 		}
 	}

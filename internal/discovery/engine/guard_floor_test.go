@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
@@ -18,7 +19,7 @@ func syncClient(t *testing.T, l *leading, name string, client *viewcache.HeldSer
 	t.Helper()
 	synctest.Wait()
 	v := l.View(name)
-	change, err := wire.Change(wire.ChangeProto(v.ChangeFrom(client.Told()), v.Epoch), "", v.Epoch)
+	change, err := wire.Change(wire.ChangeProto(viewdiff.NewChange(client.Told(), v), v.Epoch), "", v.Epoch)
 	if err == nil {
 		client, err = client.Take(change, 0)
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -77,7 +78,7 @@ type Publisher interface {
 	Begin(view.Epoch)
 	// Publish hands over a service's view, which does not change afterwards.
 	// Those that take traffic from trouble go first.
-	Publish(v *view.Service, nature view.Nature)
+	Publish(v *view.Service, nature viewdiff.ChangeKind)
 	// Forget says that a service is no more.
 	Forget(service string)
 	// MayPick are the callers who may still pick one of the instances by the views
@@ -98,14 +99,14 @@ type Publisher interface {
 // nobody follows.
 type nobody struct{}
 
-func (nobody) Begin(view.Epoch)                         {}
-func (nobody) Publish(*view.Service, view.Nature)       {}
-func (nobody) Forget(string)                            {}
-func (nobody) Load() slo.Load                           { return slo.Load{} }
-func (nobody) Shed(time.Duration, string)               {}
-func (nobody) MayPick(string, []string) routing.Pickers { return routing.Pickers{} }
-func (nobody) Missed() map[string]string                { return nil }
-func (nobody) End()                                     {}
+func (nobody) Begin(view.Epoch)                           {}
+func (nobody) Publish(*view.Service, viewdiff.ChangeKind) {}
+func (nobody) Forget(string)                              {}
+func (nobody) Load() slo.Load                             { return slo.Load{} }
+func (nobody) Shed(time.Duration, string)                 {}
+func (nobody) MayPick(string, []string) routing.Pickers   { return routing.Pickers{} }
+func (nobody) Missed() map[string]string                  { return nil }
+func (nobody) End()                                       {}
 
 // Config of a Plane. Store, Bucket and Hosts are required.
 type Config struct {

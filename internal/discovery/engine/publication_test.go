@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -56,7 +57,7 @@ func (f *follower) Missed() map[string]string {
 	return f.missed
 }
 
-func (f *follower) Publish(v *view.Service, nature view.Nature) {
+func (f *follower) Publish(v *view.Service, nature viewdiff.ChangeKind) {
 	var ids []string
 	for _, e := range v.Endpoints {
 		ids = append(ids, e.ID)

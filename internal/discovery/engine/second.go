@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
 const (
@@ -75,7 +75,7 @@ func (t *term) routes() {
 	if e := t.lead.Epoch(); e != t.eval.Epoch {
 		t.p.cfg.Views.Begin(e)
 		for _, v := range t.eval.Lead(e) {
-			t.p.cfg.Views.Publish(v, view.Adds)
+			t.p.cfg.Views.Publish(v, viewdiff.Adds)
 		}
 	}
 	all, at := t.lead.Routes()

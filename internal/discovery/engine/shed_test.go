@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -79,10 +80,10 @@ func (c *caller) Shed(window time.Duration, _ string) {
 	c.shed, c.longest = window, max(c.longest, window)
 }
 
-func (c *caller) Publish(v *view.Service, _ view.Nature) {
+func (c *caller) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	change := v.ChangeFrom(c.last)
+	change := viewdiff.NewChange(c.last, v)
 	next, err := c.held.Take(change, time.Since(c.began))
 	if err != nil {
 		c.t.Errorf("a view is refused: %v", err)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -97,7 +98,7 @@ func TestABugThatMarksEverythingIneligibleStopsAtThePlanesGuardAndWithoutThatAtT
 	}
 
 	unguarded := *guarded
-	unguarded.Marks, unguarded.Sum, unguarded.Endpoints = nil, view.Digest{}, nil
+	unguarded.Marks, unguarded.Sum, unguarded.Endpoints = nil, viewdiff.Digest{}, nil
 	for _, e := range guarded.Endpoints {
 		e.Weight = 0
 		unguarded.Endpoints = append(unguarded.Endpoints, e)

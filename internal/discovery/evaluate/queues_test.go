@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -107,7 +108,7 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 		}
 		publish(true)
 		truth := p.Publish("s", true)
-		if truth.Changed || truth.View.Digest() != held.Digest() || truth.View.Shed {
+		if truth.Changed || viewdiff.DigestOf(truth.View) != viewdiff.DigestOf(held) || truth.View.Shed {
 			t.Fatal("something is left when everything has gone")
 		}
 	})

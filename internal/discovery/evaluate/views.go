@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -18,7 +19,7 @@ type Published struct {
 	// Changed says that it is a new version.
 	Changed bool
 	// Nature is what the new version does.
-	Nature view.Nature
+	Nature viewdiff.ChangeKind
 	// Rest says that a part of the change was left for later: call again with
 	// all within a second.
 	Rest bool
@@ -44,7 +45,7 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 		if out.View = s.published; out.View.Shed { // what waited is no more
 			s.tell(target)
 			e.issue(s, target)
-			out.View, out.Changed, out.Nature = target, true, view.Adds
+			out.View, out.Changed, out.Nature = target, true, viewdiff.Adds
 		}
 		return out
 	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.routed) && !s.leaving():
@@ -53,9 +54,9 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	if s.published != nil {
 		left := way.Left()
 		if !all && !s.overtaken(left) {
-			trouble := way.Trouble(s.planned)
+			trouble := way.Urgent(s.planned)
 			urgent := trouble.View()
-			urgent.Seal(s.published)
+			viewdiff.Seal(urgent, s.published)
 			if out.Rest = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
 				urgent.Sum == target.Sum && !s.told(s.published); out.Rest {
 				s.wait(left)
@@ -66,7 +67,7 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 				out.View = s.published
 				return out
 			default:
-				target, way = urgent, view.Between(s.published, urgent)
+				target, way = urgent, viewdiff.Between(s.published, urgent)
 			}
 			target.Shed = out.Rest && e.Sheds
 		}
@@ -78,7 +79,7 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	if out.Rest { // the endpoints that the new shares are of may be among what waits
 		target.Shares = s.published.Shares
 	}
-	out.Nature = way.Nature(s.planned)
+	out.Nature = way.Kind(s.planned)
 	e.issue(s, target)
 	out.View, out.Changed = target, true
 	return out
@@ -104,7 +105,7 @@ func (s *service) tell(v *view.Service) {
 func (s *service) told(v *view.Service) bool {
 	return v.AnyZone == s.anyZone && slices.Equal(v.Callers, s.callers) &&
 		v.GuardFloor == s.assembler.Floor() &&
-		view.EqualTags(v.Tags, s.tags) && view.EqualShares(v.Shares, s.shares)
+		viewdiff.EqualTags(v.Tags, s.tags) && viewdiff.EqualShares(v.Shares, s.shares)
 }
 
 // issue gives a view the next number.

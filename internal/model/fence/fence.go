@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -47,7 +48,7 @@ func (m Marks) Last() view.Epoch {
 // ErrLeft, ErrUnauthenticated or ErrMalformed; m stands then.
 func (m Marks) Heed(e view.Epoch, authenticated bool) (next Marks, foreign bool, err error) {
 	if e.Incarnation == "" {
-		return m, false, fmt.Errorf("cannot follow a leader without incarnation: %w", view.ErrMalformed)
+		return m, false, fmt.Errorf("cannot follow a leader without incarnation: %w", viewdiff.ErrMalformed)
 	}
 	foreign, err = m.Check(e, authenticated)
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,7 +20,7 @@ type Delta struct {
 	// Dropped services: whose tombstones every known gateway has kept.
 	Dropped []string
 	// Digest of the table that results.
-	Digest view.Digest
+	Digest viewdiff.Digest
 }
 
 // Full says that the delta replaces all that is held.
@@ -29,7 +30,7 @@ func (d Delta) Full() bool { return d.Base.Zero() }
 // The error is ErrBase or ErrDigest, wrapped: ask for a full table then.
 func (t *Table) Apply(d Delta) (*Table, error) {
 	if !d.Full() && (t == nil || d.Base != t.Version) {
-		return nil, fmt.Errorf("cannot apply the table %s: %w", d.To, view.ErrBase)
+		return nil, fmt.Errorf("cannot apply the table %s: %w", d.To, viewdiff.ErrBase)
 	}
 	from := t
 	if d.Full() {
@@ -47,7 +48,7 @@ func (t *Table) Apply(d Delta) (*Table, error) {
 		b.drop(s)
 	}
 	if b.t.Digest != d.Digest {
-		return nil, fmt.Errorf("cannot apply the table %s: %w", d.To, view.ErrDigest)
+		return nil, fmt.Errorf("cannot apply the table %s: %w", d.To, viewdiff.ErrDigest)
 	}
 	return b.done(d.To, d.Epoch), nil
 }

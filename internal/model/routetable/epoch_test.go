@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -48,7 +49,7 @@ func TestTheHighestEpochIsKeptAndSurvivesARestart(t *testing.T) {
 
 func TestALeaderWithoutAnIncarnationIsNotFollowed(t *testing.T) {
 	var h *routetable.Held
-	if _, _, err := h.Heed(view.Epoch{}, authenticated); !errors.Is(err, view.ErrMalformed) {
+	if _, _, err := h.Heed(view.Epoch{}, authenticated); !errors.Is(err, viewdiff.ErrMalformed) {
 		t.Errorf("got %v", err)
 	}
 }

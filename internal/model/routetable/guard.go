@@ -5,6 +5,7 @@ import (
 	"maps"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -73,11 +74,11 @@ func (h *Held) clone() *Held {
 func wellFormed(d Delta) error {
 	switch {
 	case d.To.Incarnation == "":
-		return fmt.Errorf("cannot take a table without incarnation: %w", view.ErrMalformed)
+		return fmt.Errorf("cannot take a table without incarnation: %w", viewdiff.ErrMalformed)
 	case d.To.Incarnation != d.Epoch.Incarnation || d.To.Epoch != d.Epoch.Number:
-		return fmt.Errorf("cannot take the table %s under the epoch %s: %w", d.To, d.Epoch, view.ErrMalformed)
+		return fmt.Errorf("cannot take the table %s under the epoch %s: %w", d.To, d.Epoch, viewdiff.ErrMalformed)
 	case !d.Full() && d.To.Against(d.Base) == view.Foreign:
-		return fmt.Errorf("cannot take the table %s from %s: %w", d.To, d.Base, view.ErrBase)
+		return fmt.Errorf("cannot take the table %s from %s: %w", d.To, d.Base, viewdiff.ErrBase)
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -219,8 +220,8 @@ func TestATableThatContradictsItselfIsRefused(t *testing.T) {
 	w := newWorld("i")
 	d := w.table().Whole()
 	d.To.Epoch = 7
-	refuses(t, nil, d, authenticated, view.ErrMalformed)
-	refuses(t, nil, routetable.Delta{}, authenticated, view.ErrMalformed)
+	refuses(t, nil, d, authenticated, viewdiff.ErrMalformed)
+	refuses(t, nil, routetable.Delta{}, authenticated, viewdiff.ErrMalformed)
 }
 
 func TestAFullTableOfTheHeldVersionRepairsWhatIsHeld(t *testing.T) {

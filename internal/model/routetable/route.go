@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -26,7 +27,7 @@ func sameSplit(a, b Split) bool {
 
 // DigestOf is the digest of one route. An absent list and an empty one are the
 // same content. A field that is added later and left zero changes no digest.
-func DigestOf(r Route) view.Digest {
+func DigestOf(r Route) viewdiff.Digest {
 	for i, s := range r.Splits {
 		if s.Allowed == nil {
 			r.Splits = slices.Clone(r.Splits)
@@ -38,7 +39,7 @@ func DigestOf(r Route) view.Digest {
 		panic("view: cannot encode a route: " + err.Error())
 	}
 	sum := sha256.Sum256(b)
-	return view.Digest{binary.BigEndian.Uint64(sum[:8]), binary.BigEndian.Uint64(sum[8:16])}
+	return viewdiff.Digest{binary.BigEndian.Uint64(sum[:8]), binary.BigEndian.Uint64(sum[8:16])}
 }
 
 // Route is one service's entry of the route table: the document that was

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,7 +18,7 @@ type Table struct {
 	// Epoch of the leader that sent it; its nonce is kept so that two leaders
 	// of one number are told apart.
 	Epoch  view.Epoch
-	Digest view.Digest
+	Digest viewdiff.Digest
 	// Floor is the counter under which tombstones may be missing: a delta by
 	// sequence from below it would forget that a service ended. Zero means
 	// that none was ever dropped.
@@ -53,7 +54,7 @@ func (s *shard) all() map[string]*entry {
 // entry is shared between tables and never changed.
 type entry struct {
 	route  Route
-	digest view.Digest
+	digest viewdiff.Digest
 }
 
 // NewTable folds routes into a table. A later route of a service replaces an

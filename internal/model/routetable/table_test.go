@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -105,11 +106,11 @@ func TestADeltaFromAnotherBaseIsNotApplied(t *testing.T) {
 	w.set(route("a", 2))
 	two := w.table()
 	w.set(route("a", 3))
-	if _, err := one.Apply(w.table().DeltaFrom(two)); !errors.Is(err, view.ErrBase) {
-		t.Errorf("got %v, want %v", err, view.ErrBase)
+	if _, err := one.Apply(w.table().DeltaFrom(two)); !errors.Is(err, viewdiff.ErrBase) {
+		t.Errorf("got %v, want %v", err, viewdiff.ErrBase)
 	}
-	if _, err := (*routetable.Table)(nil).Apply(two.DeltaFrom(one)); !errors.Is(err, view.ErrBase) {
-		t.Errorf("got %v, want %v", err, view.ErrBase)
+	if _, err := (*routetable.Table)(nil).Apply(two.DeltaFrom(one)); !errors.Is(err, viewdiff.ErrBase) {
+		t.Errorf("got %v, want %v", err, viewdiff.ErrBase)
 	}
 }
 
@@ -120,8 +121,8 @@ func TestADeltaWhoseDigestDisagreesIsNotApplied(t *testing.T) {
 	w.set(route("b", 1))
 	d := w.table().DeltaFrom(one)
 	d.Changed = nil
-	if _, err := one.Apply(d); !errors.Is(err, view.ErrDigest) {
-		t.Errorf("got %v, want %v", err, view.ErrDigest)
+	if _, err := one.Apply(d); !errors.Is(err, viewdiff.ErrDigest) {
+		t.Errorf("got %v, want %v", err, viewdiff.ErrDigest)
 	}
 }
 
@@ -205,13 +206,13 @@ func TestADiffNamesWhatChangedWhateverTheVersionsSay(t *testing.T) {
 
 func TestADigestIsReadAsItIsWritten(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := view.Digest{rapid.Uint64().Draw(t, "0"), rapid.Uint64().Draw(t, "1")}
-		if got, err := view.ParseDigest(d.String()); err != nil || got != d {
+		d := viewdiff.Digest{rapid.Uint64().Draw(t, "0"), rapid.Uint64().Draw(t, "1")}
+		if got, err := viewdiff.ParseDigest(d.String()); err != nil || got != d {
 			t.Fatalf("got %v, %v", got, err)
 		}
 	})
 	for _, s := range []string{"x", "0123", "g0000000000000000000000000000000", "+000000000000001+000000000000001"} {
-		if _, err := view.ParseDigest(s); err == nil {
+		if _, err := viewdiff.ParseDigest(s); err == nil {
 			t.Errorf("read %q", s)
 		}
 	}

@@ -10,6 +10,7 @@ package slo
 import (
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -29,14 +30,14 @@ func Kinds() []Kind { return []Kind{Withdrawal, Removal, Addition} }
 func (k Kind) String() string { return [...]string{"withdrawal", "removal", "addition"}[k] }
 
 // of says whether a version of this nature counts for the kind.
-func (k Kind) of(n view.Nature) bool {
+func (k Kind) of(n viewdiff.ChangeKind) bool {
 	switch k {
 	case Withdrawal:
-		return n&view.Withdraws != 0
+		return n&viewdiff.Withdraws != 0
 	case Removal:
-		return n&view.Removes != 0
+		return n&viewdiff.Removes != 0
 	}
-	return n&view.Adds != 0 || n == 0
+	return n&viewdiff.Adds != 0 || n == 0
 }
 
 // Promise says how many of those who route by a view have acknowledged a change

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -32,7 +33,7 @@ type Ledger struct {
 type publication struct {
 	number      Number
 	at          time.Duration
-	nature      view.Nature
+	nature      viewdiff.ChangeKind
 	owed, acked int
 	in          [len(promises)]int // acknowledged in time for the promise
 	judged      bool               // it is in past
@@ -42,7 +43,7 @@ type publication struct {
 type sums struct{ due, in [len(promises)]int }
 
 // Publish enters a version that so many callers are to acknowledge.
-func (l *Ledger) Publish(n Number, nature view.Nature, owed int, now time.Duration) {
+func (l *Ledger) Publish(n Number, nature viewdiff.ChangeKind, owed int, now time.Duration) {
 	if len(l.all) >= Kept {
 		l.judge(&l.all[0], now)
 		l.all = slices.Delete(l.all, 0, 1)

@@ -6,7 +6,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
 const sec = time.Second
@@ -27,8 +27,8 @@ func kept(t *testing.T, l *Ledger, k Kind, within, now time.Duration) Standing {
 
 func TestAWithdrawalIsMeasuredByTheAcknowledgementsOfThoseWhoHeldTheViewBefore(t *testing.T) {
 	l := &Ledger{}
-	l.Publish(number(1), view.Adds, 0, 0)
-	l.Publish(number(2), view.Withdraws, 3, 10*sec)
+	l.Publish(number(1), viewdiff.Adds, 0, 0)
+	l.Publish(number(2), viewdiff.Withdraws, 3, 10*sec)
 	l.Acknowledge(number(1), number(2), 1, 10*sec+20*time.Millisecond)
 	l.Acknowledge(number(1), number(2), 1, 12*sec)
 	if s := kept(t, l, Withdrawal, 5*sec, 14*sec); s.Due != 2 || s.InTime != 2 || s.Missed() {
@@ -56,7 +56,7 @@ func TestAWithdrawalIsMeasuredByTheAcknowledgementsOfThoseWhoHeldTheViewBefore(t
 func TestOneAcknowledgementIsOfAllThatWasPublishedSinceTheLast(t *testing.T) {
 	l := &Ledger{}
 	for n := range uint64(5) {
-		l.Publish(number(n+1), view.Withdraws|view.Adds, 1, time.Duration(n)*sec)
+		l.Publish(number(n+1), viewdiff.Withdraws|viewdiff.Adds, 1, time.Duration(n)*sec)
 	}
 	l.Acknowledge(number(2), number(4), 1, 4*sec)
 	if w, a := l.Latency[Withdrawal].Count(), l.Latency[Addition].Count(); w != 2 || a != 2 {
@@ -72,7 +72,7 @@ func TestOneAcknowledgementIsOfAllThatWasPublishedSinceTheLast(t *testing.T) {
 
 func TestWhoLeavesOwesNothing(t *testing.T) {
 	l := &Ledger{}
-	l.Publish(number(1), view.Withdraws, 2, 0)
+	l.Publish(number(1), viewdiff.Withdraws, 2, 0)
 	l.Acknowledge(number(0), number(1), 1, sec)
 	l.Leave(number(0))
 	if s := kept(t, l, Withdrawal, 5*sec, 20*sec); s.Due != 1 || s.InTime != 1 {
@@ -82,7 +82,7 @@ func TestWhoLeavesOwesNothing(t *testing.T) {
 
 func TestAMissedBudgetIsForgottenAfterTheWindow(t *testing.T) {
 	l := &Ledger{}
-	l.Publish(number(1), view.Withdraws, 1, Window)
+	l.Publish(number(1), viewdiff.Withdraws, 1, Window)
 	if !kept(t, l, Withdrawal, 5*sec, Window+40*sec).Missed() {
 		t.Fatal("it is not missed")
 	}
@@ -96,7 +96,7 @@ func TestAMissedBudgetIsForgottenAfterTheWindow(t *testing.T) {
 
 func TestSumsOfARelayCountLikeItsSubscribers(t *testing.T) {
 	l := &Ledger{}
-	l.Publish(number(7), view.Withdraws, 100, 0)
+	l.Publish(number(7), viewdiff.Withdraws, 100, 0)
 	none := func(Number) int { return 0 }
 	at := func(n int) func(Number) int {
 		return func(x Number) int {
@@ -140,7 +140,7 @@ func TestALedgerCountsEachAcknowledgementOnce(t *testing.T) {
 						n++
 					}
 				}
-				l.Publish(number(top), view.Withdraws, n, now)
+				l.Publish(number(top), viewdiff.Withdraws, n, now)
 				published, due = published+1, due+n
 			case 1:
 				if to := rapid.Uint64Range(0, top).Draw(t, "to"); here[i] && owes[i] < to {

@@ -6,12 +6,13 @@ import (
 	"math"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // ChangeProto makes the wire form, under a welcome of an epoch. Region,
 // incarnation and epoch are left out where it says them.
-func ChangeProto(c view.Change, welcome view.Epoch) *pb.ViewChange {
+func ChangeProto(c viewdiff.Change, welcome view.Epoch) *pb.ViewChange {
 	p := &pb.ViewChange{
 		Service: c.Service, BaseEpoch: c.Base.Epoch, BaseCounter: c.Base.Counter, Counter: c.To.Counter,
 		Deleted: c.Deleted, Empty: c.Empty, Gone: c.Gone, SameMarks: c.SameMarks, Digest: digestBytes(c.Digest),
@@ -57,14 +58,14 @@ func marksProto(marks []view.ZoneMark) (out []*pb.ZoneMark) {
 
 // Change reads the wire form, which came under a welcome of this region and
 // epoch. The error names the digest when it cannot be read.
-func Change(p *pb.ViewChange, region string, e view.Epoch) (view.Change, error) {
+func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, error) {
 	if p.GetEpoch() != nil {
 		e = Epoch(p.GetEpoch())
 	}
-	c := view.Change{
+	c := viewdiff.Change{
 		Service: p.GetService(), Epoch: e, To: view.Version{Region: region, Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.GetCounter()},
 		Deleted: p.GetDeleted(), Empty: p.GetEmpty(), Gone: List(p.GetGone()), SameMarks: p.GetSameMarks(),
-		Nature: view.Nature(p.GetNature()), Shed: p.GetShed(), Callers: p.GetAllowedCallers(), AnyZone: p.GetAnyZone(),
+		Nature: viewdiff.ChangeKind(p.GetNature()), Shed: p.GetShed(), Callers: p.GetAllowedCallers(), AnyZone: p.GetAnyZone(),
 		GuardFloor: view.GuardFloor(p.GetGuardFloor()),
 	}
 	if p.GetBaseCounter() != 0 {
@@ -88,13 +89,13 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (view.Change, error) 
 		c.Shares = append(c.Shares, view.Share{Percent: int(min(s.GetPercent(), 100)), Revisions: s.GetRevisions()})
 	}
 	if len(p.GetDigest()) != 16 {
-		return view.Change{}, fmt.Errorf("cannot read the change to %s of %s: its digest has %d bytes", c.To, c.Service, len(p.GetDigest()))
+		return viewdiff.Change{}, fmt.Errorf("cannot read the change to %s of %s: its digest has %d bytes", c.To, c.Service, len(p.GetDigest()))
 	}
-	c.Digest = view.Digest{binary.BigEndian.Uint64(p.GetDigest()), binary.BigEndian.Uint64(p.GetDigest()[8:])}
+	c.Digest = viewdiff.Digest{binary.BigEndian.Uint64(p.GetDigest()), binary.BigEndian.Uint64(p.GetDigest()[8:])}
 	return c, nil
 }
 
-func digestBytes(d view.Digest) []byte {
+func digestBytes(d viewdiff.Digest) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, d[0]), d[1])
 }
 

@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -131,7 +132,7 @@ func Delta(p *pb.RouteDelta) (routetable.Delta, error) {
 		d.Changed = append(d.Changed, Route(r))
 	}
 	var err error
-	if d.Digest, err = view.ParseDigest(p.GetDigest()); err != nil {
+	if d.Digest, err = viewdiff.ParseDigest(p.GetDigest()); err != nil {
 		return routetable.Delta{}, fmt.Errorf("cannot read a delta to %s: %w", d.To, err)
 	}
 	return d, nil

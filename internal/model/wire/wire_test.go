@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -78,7 +79,7 @@ func TestADeltaComesBackAsItWent(t *testing.T) {
 			Base: versions().Draw(t, "base"), To: versions().Draw(t, "to"),
 			Epoch:   view.Epoch{Incarnation: rapid.String().Draw(t, "i"), Number: rapid.Uint64().Draw(t, "n"), Nonce: rapid.String().Draw(t, "nonce")},
 			Dropped: names(3).Draw(t, "dropped"),
-			Digest:  view.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
+			Digest:  viewdiff.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
 		}
 		for range rapid.IntRange(0, 4).Draw(t, "changed") {
 			d.Changed = append(d.Changed, routes().Draw(t, "route"))
@@ -100,9 +101,9 @@ func TestAChangeOfAViewComesBackAsItWent(t *testing.T) {
 		v := func(counter uint64) view.Version {
 			return view.Version{Region: "r", Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}
 		}
-		c := view.Change{
+		c := viewdiff.Change{
 			Service: text.Draw(t, "service"), Epoch: e, To: v(rapid.Uint64().Draw(t, "to")), Deleted: rapid.Bool().Draw(t, "deleted"), Empty: rapid.Bool().Draw(t, "empty"),
-			Gone: names(3).Draw(t, "gone"), SameMarks: rapid.Bool().Draw(t, "same"), Digest: view.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
+			Gone: names(3).Draw(t, "gone"), SameMarks: rapid.Bool().Draw(t, "same"), Digest: viewdiff.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
 		}
 		if n := rapid.Uint64().Draw(t, "base"); n != 0 {
 			c.Base = v(n)

@@ -8,17 +8,17 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 var ulidEncoding = base32.NewEncoding("0123456789ABCDEFGHJKMNPQRSTVWXYZ")
 
 // InstanceID returns the ID for a process in a slot: the given ULID with its last characters
-// replaced by a hash of the host, slot and revision UID. See [view.SameSlot].
+// replaced by a hash of the host, slot and revision UID. See [naming.SameSlot].
 func InstanceID(ulid, host, slot, revisionUID string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", host, slot, revisionUID))
-	tag := ulidEncoding.EncodeToString(sum[:])[:view.SlotTagLength]
-	return ulid[:view.InstanceIDLength-view.SlotTagLength] + tag
+	tag := ulidEncoding.EncodeToString(sum[:])[:naming.SlotTagLength]
+	return ulid[:naming.InstanceIDLength-naming.SlotTagLength] + tag
 }
 
 // InstanceState is what a host knows of one process.

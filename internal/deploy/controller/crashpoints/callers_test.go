@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -61,7 +62,7 @@ func (c *callers) Withdrawn(instance string) {
 func (c *callers) take(p *picker, v *view.Service) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if next, err := p.held.Take(v.ChangeFrom(nil), time.Since(c.began)); err == nil {
+	if next, err := p.held.Take(viewdiff.NewChange(nil, v), time.Since(c.began)); err == nil {
 		p.held = next
 	}
 }
@@ -108,7 +109,7 @@ func (b *publisher) Begin(view.Epoch) {
 	}
 }
 
-func (b *publisher) Publish(v *view.Service, _ view.Nature) {
+func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
 	if b.over || v.Name != name {

@@ -1,19 +1,23 @@
-package view
+package viewdiff
 
-import "slices"
+import (
+	"slices"
 
-// Way is what differs between two views of a service, found once for all who ask.
-type Way struct {
-	from, to *Service // from may be nil
-	pairs    []pair   // by ID
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Diff is what differs between two views of a service, found once for all who ask.
+type Diff struct {
+	from, to *view.Service // from may be nil
+	pairs    []pair        // by ID
 }
 
 // pair is an endpoint that is not the same in both; one that lacks it has nil.
-type pair struct{ was, is *Endpoint }
+type pair struct{ was, is *view.Endpoint }
 
 // Between two views; from may be nil.
-func Between(from, to *Service) Way {
-	w := Way{from: from, to: to}
+func Between(from, to *view.Service) Diff {
+	w := Diff{from: from, to: to}
 	if from == nil {
 		return w
 	}
@@ -24,8 +28,8 @@ func Between(from, to *Service) Way {
 }
 
 // BetweenAt is Between for views with the same endpoints that differ only at the given indexes.
-func BetweenAt(from, to *Service, indexes []int32) Way {
-	w := Way{from: from, to: to}
+func BetweenAt(from, to *view.Service, indexes []int32) Diff {
+	w := Diff{from: from, to: to}
 	for _, at := range indexes {
 		if was, is := &from.Endpoints[at], &to.Endpoints[at]; *was != *is {
 			w.pairs = append(w.pairs, pair{was, is})
@@ -36,30 +40,30 @@ func BetweenAt(from, to *Service, indexes []int32) Way {
 
 // Seal computes the sum of the view that the way leads to. The content must not
 // change after it.
-func (w *Way) Seal() {
+func (w *Diff) Seal() {
 	s, old := w.to, w.from
 	if old == nil || old.Sum == (Digest{}) {
 		s.Sum = Digest{}
-		s.Sum = s.Digest()
+		s.Sum = DigestOf(s)
 		return
 	}
-	d := old.Sum
+	d := Digest(old.Sum)
 	if s.Name != old.Name || s.Deleted != old.Deleted || s.Empty != old.Empty || !slices.Equal(s.Marks, old.Marks) {
-		d = d.Sub(old.rest()).Add(s.rest())
+		d = d.Sub(rest(old)).Add(rest(s))
 	}
 	for _, p := range w.pairs {
 		if p.was != nil {
-			d = d.Sub(p.was.digest())
+			d = d.Sub(endpointDigest(p.was))
 		}
 		if p.is != nil {
-			d = d.Add(p.is.digest())
+			d = d.Add(endpointDigest(p.is))
 		}
 	}
 	s.Sum = d
 }
 
 // Left are the endpoints that the way leaves behind.
-func (w *Way) Left() (left []Endpoint) {
+func (w *Diff) Left() (left []view.Endpoint) {
 	for _, p := range w.pairs {
 		if p.is == nil {
 			left = append(left, *p.was)
@@ -68,8 +72,8 @@ func (w *Way) Left() (left []Endpoint) {
 	return left
 }
 
-// Nature is what the way does.
-func (w *Way) Nature(planned Planned) (n Nature) {
+// ChangeKind is what the way does.
+func (w *Diff) Kind(planned Planned) (n ChangeKind) {
 	if w.from == nil {
 		return Adds
 	}
@@ -93,9 +97,9 @@ func (w *Way) Nature(planned Planned) (n Nature) {
 	return n
 }
 
-// Trouble is what of the way is urgent.
-func (w *Way) Trouble(planned Planned) Trouble {
-	t := Trouble{published: w.from, target: w.to, tripped: newlyTripped(w.from.Marks, w.to.Marks)}
+// UrgentChanges is what of the way is urgent.
+func (w *Diff) Urgent(planned Planned) UrgentChanges {
+	t := UrgentChanges{published: w.from, target: w.to, tripped: newlyTripped(w.from.Marks, w.to.Marks)}
 	for _, p := range w.pairs {
 		switch {
 		case p.was == nil:
@@ -106,4 +110,14 @@ func (w *Way) Trouble(planned Planned) Trouble {
 		}
 	}
 	return t
+}
+
+// EqualTags says whether two lists say the same.
+func EqualTags(a, b []view.Tag) bool {
+	return slices.EqualFunc(a, b, func(x, y view.Tag) bool { return x.Name == y.Name && slices.Equal(x.Revisions, y.Revisions) })
+}
+
+// EqualShares says whether two lists say the same.
+func EqualShares(a, b []view.Share) bool {
+	return slices.EqualFunc(a, b, func(x, y view.Share) bool { return x.Percent == y.Percent && slices.Equal(x.Revisions, y.Revisions) })
 }

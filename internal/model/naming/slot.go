@@ -1,4 +1,4 @@
-package view
+package naming
 
 // An instance ID that a host generates is a ULID whose last SlotTagLength characters identify the
 // host, revision and slot. They stay the same when the slot's process is restarted.

@@ -1,12 +1,12 @@
-package view
+package viewdiff
 
-// Nature says what a new version of a view does; several may be true of it.
+// ChangeKind says what a new version of a view does; several may be true of it.
 // Zero is not known, and taken for Adds.
-type Nature uint8
+type ChangeKind uint8
 
 const (
 	// Withdraws: traffic is taken from trouble. It goes at once.
-	Withdraws Nature = 1 << iota
+	Withdraws ChangeKind = 1 << iota
 	// Removes: endpoints leave by plan.
 	Removes
 	// Adds: endpoints come, or weight rises; and all else.
@@ -14,4 +14,4 @@ const (
 )
 
 // Urgent says that it goes before what may wait.
-func (n Nature) Urgent() bool { return n&Withdraws != 0 }
+func (n ChangeKind) Urgent() bool { return n&Withdraws != 0 }

@@ -1,34 +1,36 @@
-package view
+package viewdiff
 
 import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Change leads from one version of a service's view to another, endpoint by
 // endpoint.
 type Change struct {
 	Service  string
-	Base, To Version // zero Base: all that is held is replaced
-	Epoch    Epoch
+	Base, To view.Version // zero Base: all that is held is replaced
+	Epoch    view.Epoch
 	Deleted  bool
 	Empty    bool
-	Put      []Endpoint // new or otherwise, by ID
-	Gone     []string   // identities, sorted
-	Marks    []ZoneMark // all of them: they are few
+	Put      []view.Endpoint // new or otherwise, by ID
+	Gone     []string        // identities, sorted
+	Marks    []view.ZoneMark // all of them: they are few
 	// SameMarks says that the marks are those of Base, instead.
 	SameMarks bool
 	Digest    Digest // of what results
-	// Nature is what the change does, and Shed is the view's.
-	Nature Nature
+	// ChangeKind is what the change does, and Shed is the view's.
+	Nature ChangeKind
 	Shed   bool
 	// Callers, AnyZone, GuardFloor, Tags and Shares are the view's.
 	Callers    []string
 	AnyZone    bool
-	GuardFloor GuardFloor
-	Tags       []Tag
-	Shares     []Share
+	GuardFloor view.GuardFloor
+	Tags       []view.Tag
+	Shares     []view.Share
 }
 
 // Full says that the change replaces all that is held.
@@ -36,13 +38,13 @@ func (c *Change) Full() bool { return c.Base.Zero() }
 
 // ChangeFrom leads from old to s; from nil, or from another incarnation, it is
 // the whole view.
-func (s *Service) ChangeFrom(old *Service) Change {
+func NewChange(old, s *view.Service) Change {
 	c := Change{
 		Service: s.Name, To: s.Version, Epoch: s.Epoch, Deleted: s.Deleted, Empty: s.Empty,
-		Marks: s.Marks, Digest: s.Digest(), Shed: s.Shed, Callers: s.Callers, AnyZone: s.AnyZone,
+		Marks: s.Marks, Digest: DigestOf(s), Shed: s.Shed, Callers: s.Callers, AnyZone: s.AnyZone,
 		GuardFloor: s.GuardFloor, Tags: s.Tags, Shares: s.Shares,
 	}
-	if old == nil || old.Version.Zero() || old.Version.Against(s.Version) == Foreign {
+	if old == nil || old.Version.Zero() || old.Version.Against(s.Version) == view.Foreign {
 		c.Put = s.Endpoints
 		return c
 	}
@@ -63,11 +65,11 @@ func (s *Service) ChangeFrom(old *Service) Change {
 // Apply makes the view that c leads to; s stays as it is, and may be nil. The
 // error is ErrBase or ErrDigest, wrapped: ask for the whole view then; or
 // ErrMalformed.
-func (s *Service) Apply(c Change) (*Service, error) {
+func Apply(s *view.Service, c Change) (*view.Service, error) {
 	if !c.ordered() {
 		return nil, fmt.Errorf("cannot apply the view %s of %s: what it names is not in order: %w", c.To, c.Service, ErrMalformed)
 	}
-	out := &Service{
+	out := &view.Service{
 		Name: c.Service, Version: c.To, Epoch: c.Epoch, Deleted: c.Deleted, Empty: c.Empty,
 		Shed: c.Shed, Callers: slices.Clone(c.Callers), AnyZone: c.AnyZone, GuardFloor: c.GuardFloor,
 		Tags: c.Tags, Shares: c.Shares, Marks: slices.Clone(c.Marks),
@@ -83,7 +85,7 @@ func (s *Service) Apply(c Change) (*Service, error) {
 			out.Marks = s.Marks
 		}
 	}
-	out.Seal(s)
+	Seal(out, s)
 	if out.Sum != c.Digest {
 		return nil, fmt.Errorf("cannot apply the view %s of %s: %w", c.To, c.Service, ErrDigest)
 	}
@@ -102,8 +104,8 @@ func (c *Change) ordered() bool {
 
 // merge is the held endpoints without those that are gone, and with those that
 // are put. All three are sorted, and name nobody twice.
-func Merge(held, put []Endpoint, gone []string) []Endpoint {
-	out := make([]Endpoint, 0, len(held)+len(put))
+func Merge(held, put []view.Endpoint, gone []string) []view.Endpoint {
+	out := make([]view.Endpoint, 0, len(held)+len(put))
 	for i := range held {
 		id := held[i].ID
 		for len(put) > 0 && put[0].ID < id {
