@@ -16,7 +16,7 @@ func (cmd *probersCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.admin.ListProbers(c.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
+	resp, err := cl.ListProbers(c.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
 	if err != nil {
 		return remote(err)
 	}

@@ -87,7 +87,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(dataB, cli.SocketName))
 	}}}
 	t.Cleanup(operator.CloseIdleConnections)
-	api := fairleadv1connect.NewServiceAPIServiceClient(operator, "http://local")
+	api := fairleadv1connect.NewDiscoveryAPIServiceClient(operator, "http://local")
 	if _, err := api.GetContract(t.Context(), connect.NewRequest(&fairleadv1.GetContractRequest{Service: "batch"})); err != nil {
 		t.Errorf("its contract at the standby: %v", err)
 	}

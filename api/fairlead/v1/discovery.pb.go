@@ -23,6 +23,1735 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ListInstancesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListInstancesRequest) Reset() {
+	*x = ListInstancesRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListInstancesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListInstancesRequest) ProtoMessage() {}
+
+func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
+func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ListInstancesRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+type ListInstancesResponse struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Service   string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Instances []*InstanceStanding    `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
+	// Observing says that this control leads and has begun to observe; false
+	// means that nothing is known yet.
+	Observing bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
+	// Guards that have tripped.
+	Guards        []*GuardState  `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
+	Health        *ServiceHealth `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListInstancesResponse) Reset() {
+	*x = ListInstancesResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListInstancesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListInstancesResponse) ProtoMessage() {}
+
+func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
+func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ListInstancesResponse) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ListInstancesResponse) GetInstances() []*InstanceStanding {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+func (x *ListInstancesResponse) GetObserving() bool {
+	if x != nil {
+		return x.Observing
+	}
+	return false
+}
+
+func (x *ListInstancesResponse) GetGuards() []*GuardState {
+	if x != nil {
+		return x.Guards
+	}
+	return nil
+}
+
+func (x *ListInstancesResponse) GetHealth() *ServiceHealth {
+	if x != nil {
+		return x.Health
+	}
+	return nil
+}
+
+// GuardState is one request group in one zone, or in several small ones, in
+// which health would leave too little.
+type GuardState struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Zone is empty where small zones are pooled.
+	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	// Mode is serve-all, hold or honour.
+	Mode    string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
+	Counted int32  `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
+	// In rotation by their verdicts, and served all the same.
+	In     int32 `protobuf:"varint,5,opt,name=in,proto3" json:"in,omitempty"`
+	Served int32 `protobuf:"varint,6,opt,name=served,proto3" json:"served,omitempty"`
+	// Decision is accepted or declined; empty in mode hold is that it waits for
+	// a person.
+	Decision      string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"`
+	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
+	Since         *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuardState) Reset() {
+	*x = GuardState{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuardState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuardState) ProtoMessage() {}
+
+func (x *GuardState) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuardState.ProtoReflect.Descriptor instead.
+func (*GuardState) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *GuardState) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *GuardState) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *GuardState) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
+func (x *GuardState) GetCounted() int32 {
+	if x != nil {
+		return x.Counted
+	}
+	return 0
+}
+
+func (x *GuardState) GetIn() int32 {
+	if x != nil {
+		return x.In
+	}
+	return 0
+}
+
+func (x *GuardState) GetServed() int32 {
+	if x != nil {
+		return x.Served
+	}
+	return 0
+}
+
+func (x *GuardState) GetDecision() string {
+	if x != nil {
+		return x.Decision
+	}
+	return ""
+}
+
+func (x *GuardState) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
+}
+
+func (x *GuardState) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+// InstanceStanding is what is believed of one instance.
+type InstanceStanding struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Slot     string                 `protobuf:"bytes,3,opt,name=slot,proto3" json:"slot,omitempty"`
+	Host     string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
+	Zone     string                 `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
+	Address  string                 `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
+	// Verdict is eligible, degraded, ineligible or unknown.
+	Verdict string `protobuf:"bytes,7,opt,name=verdict,proto3" json:"verdict,omitempty"`
+	// Rule that decided, by its name.
+	Rule string `protobuf:"bytes,8,opt,name=rule,proto3" json:"rule,omitempty"`
+	// Weight that its view gives it, 0 to 1; 0 where it is not in the view.
+	Weight float64 `protobuf:"fixed64,9,opt,name=weight,proto3" json:"weight,omitempty"`
+	// Since when verdict and rule are what they are.
+	Since       *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=since,proto3" json:"since,omitempty"`
+	Terminating bool                   `protobuf:"varint,11,opt,name=terminating,proto3" json:"terminating,omitempty"`
+	// Changes between in and out of rotation by evidence, in ten minutes.
+	Changes int32 `protobuf:"varint,12,opt,name=changes,proto3" json:"changes,omitempty"`
+	// Confidence is what the verdict rests on; none where a fact decides and no
+	// evidence: the process ended, its lease did, or a person holds it out.
+	Confidence *Confidence `protobuf:"bytes,13,opt,name=confidence,proto3" json:"confidence,omitempty"`
+	// The instance's host is unreachable. The verdict still decides whether it gets traffic.
+	HostUnreachable bool `protobuf:"varint,14,opt,name=host_unreachable,json=hostUnreachable,proto3" json:"host_unreachable,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *InstanceStanding) Reset() {
+	*x = InstanceStanding{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceStanding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceStanding) ProtoMessage() {}
+
+func (x *InstanceStanding) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceStanding.ProtoReflect.Descriptor instead.
+func (*InstanceStanding) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *InstanceStanding) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetSlot() string {
+	if x != nil {
+		return x.Slot
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetVerdict() string {
+	if x != nil {
+		return x.Verdict
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetRule() string {
+	if x != nil {
+		return x.Rule
+	}
+	return ""
+}
+
+func (x *InstanceStanding) GetWeight() float64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+func (x *InstanceStanding) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *InstanceStanding) GetTerminating() bool {
+	if x != nil {
+		return x.Terminating
+	}
+	return false
+}
+
+func (x *InstanceStanding) GetChanges() int32 {
+	if x != nil {
+		return x.Changes
+	}
+	return 0
+}
+
+func (x *InstanceStanding) GetConfidence() *Confidence {
+	if x != nil {
+		return x.Confidence
+	}
+	return nil
+}
+
+func (x *InstanceStanding) GetHostUnreachable() bool {
+	if x != nil {
+		return x.HostUnreachable
+	}
+	return false
+}
+
+// Confidence is how many kinds of witness are heard of an instance, and how
+// fresh their word is.
+type Confidence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Heard are the classes of evidence that are not silent: probes, self, outcomes.
+	Heard []string `protobuf:"bytes,1,rep,name=heard,proto3" json:"heard,omitempty"`
+	// Declared is how many classes the service's capability profile names.
+	Declared int32 `protobuf:"varint,2,opt,name=declared,proto3" json:"declared,omitempty"`
+	// Age of the newest sample of any; none where there never was one.
+	Age           *durationpb.Duration `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Confidence) Reset() {
+	*x = Confidence{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Confidence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Confidence) ProtoMessage() {}
+
+func (x *Confidence) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Confidence.ProtoReflect.Descriptor instead.
+func (*Confidence) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Confidence) GetHeard() []string {
+	if x != nil {
+		return x.Heard
+	}
+	return nil
+}
+
+func (x *Confidence) GetDeclared() int32 {
+	if x != nil {
+		return x.Declared
+	}
+	return 0
+}
+
+func (x *Confidence) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+type ExplainInstanceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Instance      string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainInstanceRequest) Reset() {
+	*x = ExplainInstanceRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainInstanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainInstanceRequest) ProtoMessage() {}
+
+func (x *ExplainInstanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainInstanceRequest.ProtoReflect.Descriptor instead.
+func (*ExplainInstanceRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ExplainInstanceRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ExplainInstanceRequest) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+type ExplainInstanceResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Instance *InstanceStanding      `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	// Why is the rule in a sentence, with its figures.
+	Why string `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`
+	// Evidence is what each class says: probes, self, outcomes.
+	Evidence []string `protobuf:"bytes,4,rep,name=evidence,proto3" json:"evidence,omitempty"`
+	// Next is what would change the verdict.
+	Next string `protobuf:"bytes,5,opt,name=next,proto3" json:"next,omitempty"`
+	// View is the version that is published.
+	View        string        `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
+	ViewHolders []*ViewHolder `protobuf:"bytes,7,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
+	// Guards of the service that have tripped.
+	Guards        []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainInstanceResponse) Reset() {
+	*x = ExplainInstanceResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainInstanceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainInstanceResponse) ProtoMessage() {}
+
+func (x *ExplainInstanceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainInstanceResponse.ProtoReflect.Descriptor instead.
+func (*ExplainInstanceResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ExplainInstanceResponse) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ExplainInstanceResponse) GetInstance() *InstanceStanding {
+	if x != nil {
+		return x.Instance
+	}
+	return nil
+}
+
+func (x *ExplainInstanceResponse) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *ExplainInstanceResponse) GetEvidence() []string {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
+func (x *ExplainInstanceResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
+func (x *ExplainInstanceResponse) GetView() string {
+	if x != nil {
+		return x.View
+	}
+	return ""
+}
+
+func (x *ExplainInstanceResponse) GetViewHolders() []*ViewHolder {
+	if x != nil {
+		return x.ViewHolders
+	}
+	return nil
+}
+
+func (x *ExplainInstanceResponse) GetGuards() []*GuardState {
+	if x != nil {
+		return x.Guards
+	}
+	return nil
+}
+
+type ListTransitionsRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Instance; empty means all.
+	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	// Limit to the newest; zero means 100.
+	Limit         int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTransitionsRequest) Reset() {
+	*x = ListTransitionsRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTransitionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTransitionsRequest) ProtoMessage() {}
+
+func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
+func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListTransitionsRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ListTransitionsRequest) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *ListTransitionsRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type ListTransitionsResponse struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Transitions []*Transition          `protobuf:"bytes,1,rep,name=transitions,proto3" json:"transitions,omitempty"`
+	// Policies are changes of what governs the verdicts, the oldest first; none
+	// where one instance is asked about.
+	Policies []*PolicyChange `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
+	// Missing says why not all of the sealed history could be read; empty if all
+	// that was asked for is here.
+	Missing       string `protobuf:"bytes,3,opt,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTransitionsResponse) Reset() {
+	*x = ListTransitionsResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTransitionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTransitionsResponse) ProtoMessage() {}
+
+func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
+func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListTransitionsResponse) GetTransitions() []*Transition {
+	if x != nil {
+		return x.Transitions
+	}
+	return nil
+}
+
+func (x *ListTransitionsResponse) GetPolicies() []*PolicyChange {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+func (x *ListTransitionsResponse) GetMissing() string {
+	if x != nil {
+		return x.Missing
+	}
+	return ""
+}
+
+// PolicyChange is a change of what governs the verdicts of a service.
+type PolicyChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	At    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	// By whom, as far as it is known.
+	By string `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
+	// What was changed: contract.
+	What string `protobuf:"bytes,3,opt,name=what,proto3" json:"what,omitempty"`
+	// Changes, field by field.
+	Changes       []string `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PolicyChange) Reset() {
+	*x = PolicyChange{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PolicyChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PolicyChange) ProtoMessage() {}
+
+func (x *PolicyChange) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PolicyChange.ProtoReflect.Descriptor instead.
+func (*PolicyChange) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PolicyChange) GetAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *PolicyChange) GetBy() string {
+	if x != nil {
+		return x.By
+	}
+	return ""
+}
+
+func (x *PolicyChange) GetWhat() string {
+	if x != nil {
+		return x.What
+	}
+	return ""
+}
+
+func (x *PolicyChange) GetChanges() []string {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+type Transition struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	At       *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	From     string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To       string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Rule     string                 `protobuf:"bytes,5,opt,name=rule,proto3" json:"rule,omitempty"`
+	Weight   float64                `protobuf:"fixed64,6,opt,name=weight,proto3" json:"weight,omitempty"`
+	Why      string                 `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
+	Evidence []string               `protobuf:"bytes,8,rep,name=evidence,proto3" json:"evidence,omitempty"`
+	// Quarantined says that this change began a quarantine.
+	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
+	// Late says that it was in force before it was recorded.
+	Late          bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Transition) Reset() {
+	*x = Transition{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Transition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Transition) ProtoMessage() {}
+
+func (x *Transition) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Transition.ProtoReflect.Descriptor instead.
+func (*Transition) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Transition) GetAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *Transition) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *Transition) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *Transition) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *Transition) GetRule() string {
+	if x != nil {
+		return x.Rule
+	}
+	return ""
+}
+
+func (x *Transition) GetWeight() float64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+func (x *Transition) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *Transition) GetEvidence() []string {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
+func (x *Transition) GetQuarantined() bool {
+	if x != nil {
+		return x.Quarantined
+	}
+	return false
+}
+
+func (x *Transition) GetLate() bool {
+	if x != nil {
+		return x.Late
+	}
+	return false
+}
+
+type GetContractRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetContractRequest) Reset() {
+	*x = GetContractRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetContractRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetContractRequest) ProtoMessage() {}
+
+func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetContractRequest.ProtoReflect.Descriptor instead.
+func (*GetContractRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetContractRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+type GetContractResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Contract *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
+	// Declared says that a person set it; otherwise it is the default.
+	Declared      bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetContractResponse) Reset() {
+	*x = GetContractResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetContractResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetContractResponse) ProtoMessage() {}
+
+func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetContractResponse.ProtoReflect.Descriptor instead.
+func (*GetContractResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *GetContractResponse) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *GetContractResponse) GetContract() *HealthContract {
+	if x != nil {
+		return x.Contract
+	}
+	return nil
+}
+
+func (x *GetContractResponse) GetDeclared() bool {
+	if x != nil {
+		return x.Declared
+	}
+	return false
+}
+
+type SetContractRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Contract      *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetContractRequest) Reset() {
+	*x = SetContractRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetContractRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetContractRequest) ProtoMessage() {}
+
+func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetContractRequest.ProtoReflect.Descriptor instead.
+func (*SetContractRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SetContractRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *SetContractRequest) GetContract() *HealthContract {
+	if x != nil {
+		return x.Contract
+	}
+	return nil
+}
+
+type SetContractResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Contract with what was left out.
+	Contract      *HealthContract `protobuf:"bytes,1,opt,name=contract,proto3" json:"contract,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetContractResponse) Reset() {
+	*x = SetContractResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetContractResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetContractResponse) ProtoMessage() {}
+
+func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetContractResponse.ProtoReflect.Descriptor instead.
+func (*SetContractResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *SetContractResponse) GetContract() *HealthContract {
+	if x != nil {
+		return x.Contract
+	}
+	return nil
+}
+
+// HealthContract says how the evidence about a service's instances is read.
+// Shares are numbers between 0 and 1, times are seconds.
+type HealthContract struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Profile       *HealthProfile         `protobuf:"bytes,1,opt,name=profile,proto3" json:"profile,omitempty"`
+	ProbeInterval *int32                 `protobuf:"varint,2,opt,name=probe_interval,json=probeInterval,proto3,oneof" json:"probe_interval,omitempty"`
+	HalfLife      *int32                 `protobuf:"varint,3,opt,name=half_life,json=halfLife,proto3,oneof" json:"half_life,omitempty"`
+	OutByProbes   *float64               `protobuf:"fixed64,4,opt,name=out_by_probes,json=outByProbes,proto3,oneof" json:"out_by_probes,omitempty"`
+	OutByOutcomes *float64               `protobuf:"fixed64,5,opt,name=out_by_outcomes,json=outByOutcomes,proto3,oneof" json:"out_by_outcomes,omitempty"`
+	DegradeAt     *float64               `protobuf:"fixed64,6,opt,name=degrade_at,json=degradeAt,proto3,oneof" json:"degrade_at,omitempty"`
+	In            *float64               `protobuf:"fixed64,7,opt,name=in,proto3,oneof" json:"in,omitempty"`
+	Worse         *float64               `protobuf:"fixed64,8,opt,name=worse,proto3,oneof" json:"worse,omitempty"`
+	ReturnAfter   *int32                 `protobuf:"varint,9,opt,name=return_after,json=returnAfter,proto3,oneof" json:"return_after,omitempty"`
+	Sufficient    *uint32                `protobuf:"varint,10,opt,name=sufficient,proto3,oneof" json:"sufficient,omitempty"`
+	SilentAfter   *int32                 `protobuf:"varint,11,opt,name=silent_after,json=silentAfter,proto3,oneof" json:"silent_after,omitempty"`
+	SilenceFails  *bool                  `protobuf:"varint,12,opt,name=silence_fails,json=silenceFails,proto3,oneof" json:"silence_fails,omitempty"`
+	Ramp          *int32                 `protobuf:"varint,13,opt,name=ramp,proto3,oneof" json:"ramp,omitempty"`
+	Dependencies  []*HealthDependency    `protobuf:"bytes,14,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
+	// Check says how probers look; where it is not said, by the service's ready
+	// path, or by a connection where it has none.
+	Check *HealthCheck `protobuf:"bytes,15,opt,name=check,proto3" json:"check,omitempty"`
+	// LeastByProbes is how much of its weight an instance keeps while only probes
+	// speak against it; 0: they may put it out by themselves.
+	LeastByProbes *float64 `protobuf:"fixed64,16,opt,name=least_by_probes,json=leastByProbes,proto3,oneof" json:"least_by_probes,omitempty"`
+	// LeastByOutcomes is the same of what callers saw.
+	LeastByOutcomes *float64 `protobuf:"fixed64,17,opt,name=least_by_outcomes,json=leastByOutcomes,proto3,oneof" json:"least_by_outcomes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *HealthContract) Reset() {
+	*x = HealthContract{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthContract) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthContract) ProtoMessage() {}
+
+func (x *HealthContract) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthContract.ProtoReflect.Descriptor instead.
+func (*HealthContract) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *HealthContract) GetProfile() *HealthProfile {
+	if x != nil {
+		return x.Profile
+	}
+	return nil
+}
+
+func (x *HealthContract) GetProbeInterval() int32 {
+	if x != nil && x.ProbeInterval != nil {
+		return *x.ProbeInterval
+	}
+	return 0
+}
+
+func (x *HealthContract) GetHalfLife() int32 {
+	if x != nil && x.HalfLife != nil {
+		return *x.HalfLife
+	}
+	return 0
+}
+
+func (x *HealthContract) GetOutByProbes() float64 {
+	if x != nil && x.OutByProbes != nil {
+		return *x.OutByProbes
+	}
+	return 0
+}
+
+func (x *HealthContract) GetOutByOutcomes() float64 {
+	if x != nil && x.OutByOutcomes != nil {
+		return *x.OutByOutcomes
+	}
+	return 0
+}
+
+func (x *HealthContract) GetDegradeAt() float64 {
+	if x != nil && x.DegradeAt != nil {
+		return *x.DegradeAt
+	}
+	return 0
+}
+
+func (x *HealthContract) GetIn() float64 {
+	if x != nil && x.In != nil {
+		return *x.In
+	}
+	return 0
+}
+
+func (x *HealthContract) GetWorse() float64 {
+	if x != nil && x.Worse != nil {
+		return *x.Worse
+	}
+	return 0
+}
+
+func (x *HealthContract) GetReturnAfter() int32 {
+	if x != nil && x.ReturnAfter != nil {
+		return *x.ReturnAfter
+	}
+	return 0
+}
+
+func (x *HealthContract) GetSufficient() uint32 {
+	if x != nil && x.Sufficient != nil {
+		return *x.Sufficient
+	}
+	return 0
+}
+
+func (x *HealthContract) GetSilentAfter() int32 {
+	if x != nil && x.SilentAfter != nil {
+		return *x.SilentAfter
+	}
+	return 0
+}
+
+func (x *HealthContract) GetSilenceFails() bool {
+	if x != nil && x.SilenceFails != nil {
+		return *x.SilenceFails
+	}
+	return false
+}
+
+func (x *HealthContract) GetRamp() int32 {
+	if x != nil && x.Ramp != nil {
+		return *x.Ramp
+	}
+	return 0
+}
+
+func (x *HealthContract) GetDependencies() []*HealthDependency {
+	if x != nil {
+		return x.Dependencies
+	}
+	return nil
+}
+
+func (x *HealthContract) GetCheck() *HealthCheck {
+	if x != nil {
+		return x.Check
+	}
+	return nil
+}
+
+func (x *HealthContract) GetLeastByProbes() float64 {
+	if x != nil && x.LeastByProbes != nil {
+		return *x.LeastByProbes
+	}
+	return 0
+}
+
+func (x *HealthContract) GetLeastByOutcomes() float64 {
+	if x != nil && x.LeastByOutcomes != nil {
+		return *x.LeastByOutcomes
+	}
+	return 0
+}
+
+// HealthCheck is one kind of look.
+type HealthCheck struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Kind is tcp, http or grpc.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Path of an HTTP look; service of a gRPC look.
+	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthCheck) Reset() {
+	*x = HealthCheck{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthCheck) ProtoMessage() {}
+
+func (x *HealthCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
+func (*HealthCheck) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *HealthCheck) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *HealthCheck) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+// HealthProfile names the signals that are read; one that is not named is not.
+type HealthProfile struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"`
+	Self          bool                   `protobuf:"varint,2,opt,name=self,proto3" json:"self,omitempty"`
+	Outcomes      bool                   `protobuf:"varint,3,opt,name=outcomes,proto3" json:"outcomes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthProfile) Reset() {
+	*x = HealthProfile{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthProfile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthProfile) ProtoMessage() {}
+
+func (x *HealthProfile) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
+func (*HealthProfile) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *HealthProfile) GetProbe() bool {
+	if x != nil {
+		return x.Probe
+	}
+	return false
+}
+
+func (x *HealthProfile) GetSelf() bool {
+	if x != nil {
+		return x.Self
+	}
+	return false
+}
+
+func (x *HealthProfile) GetOutcomes() bool {
+	if x != nil {
+		return x.Outcomes
+	}
+	return false
+}
+
+// HealthDependency is one that a workload reports on by name.
+type HealthDependency struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Authority is informational, weight (where empty) or unready.
+	Authority string `protobuf:"bytes,2,opt,name=authority,proto3" json:"authority,omitempty"`
+	// Shared by the service's instances; true where it is not said.
+	Shared        *bool `protobuf:"varint,3,opt,name=shared,proto3,oneof" json:"shared,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthDependency) Reset() {
+	*x = HealthDependency{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthDependency) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthDependency) ProtoMessage() {}
+
+func (x *HealthDependency) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
+func (*HealthDependency) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *HealthDependency) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HealthDependency) GetAuthority() string {
+	if x != nil {
+		return x.Authority
+	}
+	return ""
+}
+
+func (x *HealthDependency) GetShared() bool {
+	if x != nil && x.Shared != nil {
+		return *x.Shared
+	}
+	return false
+}
+
+type ListProbersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListProbersRequest) Reset() {
+	*x = ListProbersRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListProbersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListProbersRequest) ProtoMessage() {}
+
+func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
+func (*ListProbersRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+}
+
+type ListProbersResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Probers []*ProberStatus        `protobuf:"bytes,1,rep,name=probers,proto3" json:"probers,omitempty"`
+	// Observing is false while this control does not look, or has only just begun to.
+	Observing bool `protobuf:"varint,2,opt,name=observing,proto3" json:"observing,omitempty"`
+	// Unwatched instances are looked at by nobody: there is no room for them.
+	Unwatched     int32 `protobuf:"varint,3,opt,name=unwatched,proto3" json:"unwatched,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListProbersResponse) Reset() {
+	*x = ListProbersResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListProbersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListProbersResponse) ProtoMessage() {}
+
+func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
+func (*ListProbersResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListProbersResponse) GetProbers() []*ProberStatus {
+	if x != nil {
+		return x.Probers
+	}
+	return nil
+}
+
+func (x *ListProbersResponse) GetObserving() bool {
+	if x != nil {
+		return x.Observing
+	}
+	return false
+}
+
+func (x *ListProbersResponse) GetUnwatched() int32 {
+	if x != nil {
+		return x.Unwatched
+	}
+	return 0
+}
+
+type ProberStatus struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Zone      string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	Connected bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
+	// Silent is how long nothing was heard of it.
+	Silent  *durationpb.Duration `protobuf:"bytes,4,opt,name=silent,proto3" json:"silent,omitempty"`
+	Targets int32                `protobuf:"varint,5,opt,name=targets,proto3" json:"targets,omitempty"`
+	// Borrowed of the targets are in a zone without a prober.
+	Borrowed int32 `protobuf:"varint,6,opt,name=borrowed,proto3" json:"borrowed,omitempty"`
+	// Assignment is the version of what it looks at.
+	Assignment uint64 `protobuf:"varint,7,opt,name=assignment,proto3" json:"assignment,omitempty"`
+	// Looked is how long ago its last look was taken in; absent where none was.
+	Looked *durationpb.Duration `protobuf:"bytes,8,opt,name=looked,proto3" json:"looked,omitempty"`
+	// Gone says that it was silent for so long that others look at its targets.
+	Gone         bool                   `protobuf:"varint,9,opt,name=gone,proto3" json:"gone,omitempty"`
+	Suspect      bool                   `protobuf:"varint,10,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	SuspectSince *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=suspect_since,json=suspectSince,proto3" json:"suspect_since,omitempty"`
+	// Why it is suspect.
+	Why           string `protobuf:"bytes,12,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProberStatus) Reset() {
+	*x = ProberStatus{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProberStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProberStatus) ProtoMessage() {}
+
+func (x *ProberStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
+func (*ProberStatus) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ProberStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ProberStatus) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *ProberStatus) GetConnected() bool {
+	if x != nil {
+		return x.Connected
+	}
+	return false
+}
+
+func (x *ProberStatus) GetSilent() *durationpb.Duration {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
+func (x *ProberStatus) GetTargets() int32 {
+	if x != nil {
+		return x.Targets
+	}
+	return 0
+}
+
+func (x *ProberStatus) GetBorrowed() int32 {
+	if x != nil {
+		return x.Borrowed
+	}
+	return 0
+}
+
+func (x *ProberStatus) GetAssignment() uint64 {
+	if x != nil {
+		return x.Assignment
+	}
+	return 0
+}
+
+func (x *ProberStatus) GetLooked() *durationpb.Duration {
+	if x != nil {
+		return x.Looked
+	}
+	return nil
+}
+
+func (x *ProberStatus) GetGone() bool {
+	if x != nil {
+		return x.Gone
+	}
+	return false
+}
+
+func (x *ProberStatus) GetSuspect() bool {
+	if x != nil {
+		return x.Suspect
+	}
+	return false
+}
+
+func (x *ProberStatus) GetSuspectSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SuspectSince
+	}
+	return nil
+}
+
+func (x *ProberStatus) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
 type PrepareDrillRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Length as in StartDrillRequest.
@@ -33,7 +1762,7 @@ type PrepareDrillRequest struct {
 
 func (x *PrepareDrillRequest) Reset() {
 	*x = PrepareDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[0]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -45,7 +1774,7 @@ func (x *PrepareDrillRequest) String() string {
 func (*PrepareDrillRequest) ProtoMessage() {}
 
 func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[0]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -58,7 +1787,7 @@ func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillRequest.ProtoReflect.Descriptor instead.
 func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{0}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PrepareDrillRequest) GetLength() *durationpb.Duration {
@@ -82,7 +1811,7 @@ type PrepareDrillResponse struct {
 
 func (x *PrepareDrillResponse) Reset() {
 	*x = PrepareDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[1]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -94,7 +1823,7 @@ func (x *PrepareDrillResponse) String() string {
 func (*PrepareDrillResponse) ProtoMessage() {}
 
 func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[1]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -107,7 +1836,7 @@ func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillResponse.ProtoReflect.Descriptor instead.
 func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PrepareDrillResponse) GetLength() *durationpb.Duration {
@@ -141,7 +1870,7 @@ type StartDrillRequest struct {
 
 func (x *StartDrillRequest) Reset() {
 	*x = StartDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -153,7 +1882,7 @@ func (x *StartDrillRequest) String() string {
 func (*StartDrillRequest) ProtoMessage() {}
 
 func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -166,7 +1895,7 @@ func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillRequest.ProtoReflect.Descriptor instead.
 func (*StartDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StartDrillRequest) GetLength() *durationpb.Duration {
@@ -185,7 +1914,7 @@ type StartDrillResponse struct {
 
 func (x *StartDrillResponse) Reset() {
 	*x = StartDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -197,7 +1926,7 @@ func (x *StartDrillResponse) String() string {
 func (*StartDrillResponse) ProtoMessage() {}
 
 func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -210,7 +1939,7 @@ func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillResponse.ProtoReflect.Descriptor instead.
 func (*StartDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StartDrillResponse) GetDrill() *Drill {
@@ -228,7 +1957,7 @@ type GetDrillRequest struct {
 
 func (x *GetDrillRequest) Reset() {
 	*x = GetDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -240,7 +1969,7 @@ func (x *GetDrillRequest) String() string {
 func (*GetDrillRequest) ProtoMessage() {}
 
 func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -253,7 +1982,7 @@ func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillRequest.ProtoReflect.Descriptor instead.
 func (*GetDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
 }
 
 type GetDrillResponse struct {
@@ -265,7 +1994,7 @@ type GetDrillResponse struct {
 
 func (x *GetDrillResponse) Reset() {
 	*x = GetDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -277,7 +2006,7 @@ func (x *GetDrillResponse) String() string {
 func (*GetDrillResponse) ProtoMessage() {}
 
 func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -290,7 +2019,7 @@ func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillResponse.ProtoReflect.Descriptor instead.
 func (*GetDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetDrillResponse) GetDrill() *Drill {
@@ -308,7 +2037,7 @@ type EndDrillRequest struct {
 
 func (x *EndDrillRequest) Reset() {
 	*x = EndDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -320,7 +2049,7 @@ func (x *EndDrillRequest) String() string {
 func (*EndDrillRequest) ProtoMessage() {}
 
 func (x *EndDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -333,7 +2062,7 @@ func (x *EndDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndDrillRequest.ProtoReflect.Descriptor instead.
 func (*EndDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
 }
 
 type EndDrillResponse struct {
@@ -344,7 +2073,7 @@ type EndDrillResponse struct {
 
 func (x *EndDrillResponse) Reset() {
 	*x = EndDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -356,7 +2085,7 @@ func (x *EndDrillResponse) String() string {
 func (*EndDrillResponse) ProtoMessage() {}
 
 func (x *EndDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -369,7 +2098,7 @@ func (x *EndDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndDrillResponse.ProtoReflect.Descriptor instead.
 func (*EndDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
 type Drill struct {
@@ -401,7 +2130,7 @@ type Drill struct {
 
 func (x *Drill) Reset() {
 	*x = Drill{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -413,7 +2142,7 @@ func (x *Drill) String() string {
 func (*Drill) ProtoMessage() {}
 
 func (x *Drill) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -426,7 +2155,7 @@ func (x *Drill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drill.ProtoReflect.Descriptor instead.
 func (*Drill) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Drill) GetId() string {
@@ -536,7 +2265,7 @@ type DrillRouter struct {
 
 func (x *DrillRouter) Reset() {
 	*x = DrillRouter{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -548,7 +2277,7 @@ func (x *DrillRouter) String() string {
 func (*DrillRouter) ProtoMessage() {}
 
 func (x *DrillRouter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -561,7 +2290,7 @@ func (x *DrillRouter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRouter.ProtoReflect.Descriptor instead.
 func (*DrillRouter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DrillRouter) GetRole() string {
@@ -650,7 +2379,7 @@ type DrillParty struct {
 
 func (x *DrillParty) Reset() {
 	*x = DrillParty{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -662,7 +2391,7 @@ func (x *DrillParty) String() string {
 func (*DrillParty) ProtoMessage() {}
 
 func (x *DrillParty) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -675,7 +2404,7 @@ func (x *DrillParty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillParty.ProtoReflect.Descriptor instead.
 func (*DrillParty) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DrillParty) GetRole() string {
@@ -773,7 +2502,7 @@ type DrillVerdict struct {
 
 func (x *DrillVerdict) Reset() {
 	*x = DrillVerdict{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -785,7 +2514,7 @@ func (x *DrillVerdict) String() string {
 func (*DrillVerdict) ProtoMessage() {}
 
 func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -798,7 +2527,7 @@ func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillVerdict.ProtoReflect.Descriptor instead.
 func (*DrillVerdict) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DrillVerdict) GetHeld() bool {
@@ -883,7 +2612,7 @@ type ListSubscribersRequest struct {
 
 func (x *ListSubscribersRequest) Reset() {
 	*x = ListSubscribersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +2624,7 @@ func (x *ListSubscribersRequest) String() string {
 func (*ListSubscribersRequest) ProtoMessage() {}
 
 func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +2637,7 @@ func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersRequest.ProtoReflect.Descriptor instead.
 func (*ListSubscribersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListSubscribersRequest) GetService() string {
@@ -948,7 +2677,7 @@ type ListSubscribersResponse struct {
 
 func (x *ListSubscribersResponse) Reset() {
 	*x = ListSubscribersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +2689,7 @@ func (x *ListSubscribersResponse) String() string {
 func (*ListSubscribersResponse) ProtoMessage() {}
 
 func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +2702,7 @@ func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersResponse.ProtoReflect.Descriptor instead.
 func (*ListSubscribersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListSubscribersResponse) GetService() string {
@@ -1044,7 +2773,7 @@ type HeldVersion struct {
 
 func (x *HeldVersion) Reset() {
 	*x = HeldVersion{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1056,7 +2785,7 @@ func (x *HeldVersion) String() string {
 func (*HeldVersion) ProtoMessage() {}
 
 func (x *HeldVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1069,7 +2798,7 @@ func (x *HeldVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldVersion.ProtoReflect.Descriptor instead.
 func (*HeldVersion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HeldVersion) GetVersion() string {
@@ -1129,7 +2858,7 @@ type SubscriberRow struct {
 
 func (x *SubscriberRow) Reset() {
 	*x = SubscriberRow{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +2870,7 @@ func (x *SubscriberRow) String() string {
 func (*SubscriberRow) ProtoMessage() {}
 
 func (x *SubscriberRow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +2883,7 @@ func (x *SubscriberRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberRow.ProtoReflect.Descriptor instead.
 func (*SubscriberRow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SubscriberRow) GetRole() string {
@@ -1274,7 +3003,7 @@ type ListRoutersRequest struct {
 
 func (x *ListRoutersRequest) Reset() {
 	*x = ListRoutersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +3015,7 @@ func (x *ListRoutersRequest) String() string {
 func (*ListRoutersRequest) ProtoMessage() {}
 
 func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +3028,7 @@ func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListRoutersRequest) GetService() string {
@@ -1340,7 +3069,7 @@ type ListRoutersResponse struct {
 
 func (x *ListRoutersResponse) Reset() {
 	*x = ListRoutersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +3081,7 @@ func (x *ListRoutersResponse) String() string {
 func (*ListRoutersResponse) ProtoMessage() {}
 
 func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +3094,7 @@ func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListRoutersResponse) GetService() string {
@@ -1460,7 +3189,7 @@ type Router struct {
 
 func (x *Router) Reset() {
 	*x = Router{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +3201,7 @@ func (x *Router) String() string {
 func (*Router) ProtoMessage() {}
 
 func (x *Router) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +3214,7 @@ func (x *Router) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Router.ProtoReflect.Descriptor instead.
 func (*Router) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Router) GetRole() string {
@@ -1574,7 +3303,7 @@ type GetPropagationRequest struct {
 
 func (x *GetPropagationRequest) Reset() {
 	*x = GetPropagationRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +3315,7 @@ func (x *GetPropagationRequest) String() string {
 func (*GetPropagationRequest) ProtoMessage() {}
 
 func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +3328,7 @@ func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationRequest.ProtoReflect.Descriptor instead.
 func (*GetPropagationRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetPropagationRequest) GetService() string {
@@ -1632,7 +3361,7 @@ type GetPropagationResponse struct {
 
 func (x *GetPropagationResponse) Reset() {
 	*x = GetPropagationResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1644,7 +3373,7 @@ func (x *GetPropagationResponse) String() string {
 func (*GetPropagationResponse) ProtoMessage() {}
 
 func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1657,7 +3386,7 @@ func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationResponse.ProtoReflect.Descriptor instead.
 func (*GetPropagationResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetPropagationResponse) GetService() string {
@@ -1748,7 +3477,7 @@ type PropagationLatency struct {
 
 func (x *PropagationLatency) Reset() {
 	*x = PropagationLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +3489,7 @@ func (x *PropagationLatency) String() string {
 func (*PropagationLatency) ProtoMessage() {}
 
 func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +3502,7 @@ func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationLatency.ProtoReflect.Descriptor instead.
 func (*PropagationLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PropagationLatency) GetKind() string {
@@ -1827,7 +3556,7 @@ type PropagationPromise struct {
 
 func (x *PropagationPromise) Reset() {
 	*x = PropagationPromise{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +3568,7 @@ func (x *PropagationPromise) String() string {
 func (*PropagationPromise) ProtoMessage() {}
 
 func (x *PropagationPromise) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +3581,7 @@ func (x *PropagationPromise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationPromise.ProtoReflect.Descriptor instead.
 func (*PropagationPromise) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PropagationPromise) GetKind() string {
@@ -1906,7 +3635,7 @@ type ListFlapsRequest struct {
 
 func (x *ListFlapsRequest) Reset() {
 	*x = ListFlapsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +3647,7 @@ func (x *ListFlapsRequest) String() string {
 func (*ListFlapsRequest) ProtoMessage() {}
 
 func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +3660,7 @@ func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsRequest.ProtoReflect.Descriptor instead.
 func (*ListFlapsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListFlapsRequest) GetService() string {
@@ -1957,7 +3686,7 @@ type ListFlapsResponse struct {
 
 func (x *ListFlapsResponse) Reset() {
 	*x = ListFlapsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +3698,7 @@ func (x *ListFlapsResponse) String() string {
 func (*ListFlapsResponse) ProtoMessage() {}
 
 func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +3711,7 @@ func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsResponse.ProtoReflect.Descriptor instead.
 func (*ListFlapsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListFlapsResponse) GetService() string {
@@ -2030,7 +3759,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2042,7 +3771,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2055,7 +3784,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Quarantine) GetInstance() string {
@@ -2101,7 +3830,7 @@ type DiffRuntimeRequest struct {
 
 func (x *DiffRuntimeRequest) Reset() {
 	*x = DiffRuntimeRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2113,7 +3842,7 @@ func (x *DiffRuntimeRequest) String() string {
 func (*DiffRuntimeRequest) ProtoMessage() {}
 
 func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2126,7 +3855,7 @@ func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeRequest.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
 }
 
 type DiffRuntimeResponse struct {
@@ -2141,7 +3870,7 @@ type DiffRuntimeResponse struct {
 
 func (x *DiffRuntimeResponse) Reset() {
 	*x = DiffRuntimeResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2153,7 +3882,7 @@ func (x *DiffRuntimeResponse) String() string {
 func (*DiffRuntimeResponse) ProtoMessage() {}
 
 func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2166,7 +3895,7 @@ func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeResponse.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DiffRuntimeResponse) GetSources() []*RuntimeSource {
@@ -2212,7 +3941,7 @@ type RuntimeSource struct {
 
 func (x *RuntimeSource) Reset() {
 	*x = RuntimeSource{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2224,7 +3953,7 @@ func (x *RuntimeSource) String() string {
 func (*RuntimeSource) ProtoMessage() {}
 
 func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2237,7 +3966,7 @@ func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSource.ProtoReflect.Descriptor instead.
 func (*RuntimeSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RuntimeSource) GetSource() string {
@@ -2300,7 +4029,7 @@ type RuntimeDifference struct {
 
 func (x *RuntimeDifference) Reset() {
 	*x = RuntimeDifference{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2312,7 +4041,7 @@ func (x *RuntimeDifference) String() string {
 func (*RuntimeDifference) ProtoMessage() {}
 
 func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2325,7 +4054,7 @@ func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeDifference.ProtoReflect.Descriptor instead.
 func (*RuntimeDifference) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RuntimeDifference) GetSource() string {
@@ -2389,7 +4118,7 @@ type TestContractRequest struct {
 
 func (x *TestContractRequest) Reset() {
 	*x = TestContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2401,7 +4130,7 @@ func (x *TestContractRequest) String() string {
 func (*TestContractRequest) ProtoMessage() {}
 
 func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2414,7 +4143,7 @@ func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractRequest.ProtoReflect.Descriptor instead.
 func (*TestContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *TestContractRequest) GetService() string {
@@ -2471,7 +4200,7 @@ type TestContractResponse struct {
 
 func (x *TestContractResponse) Reset() {
 	*x = TestContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2483,7 +4212,7 @@ func (x *TestContractResponse) String() string {
 func (*TestContractResponse) ProtoMessage() {}
 
 func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2496,7 +4225,7 @@ func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractResponse.ProtoReflect.Descriptor instead.
 func (*TestContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TestContractResponse) GetService() string {
@@ -2604,7 +4333,7 @@ type TestedRemoval struct {
 
 func (x *TestedRemoval) Reset() {
 	*x = TestedRemoval{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +4345,7 @@ func (x *TestedRemoval) String() string {
 func (*TestedRemoval) ProtoMessage() {}
 
 func (x *TestedRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,7 +4358,7 @@ func (x *TestedRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestedRemoval.ProtoReflect.Descriptor instead.
 func (*TestedRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *TestedRemoval) GetInstance() string {
@@ -2683,7 +4412,7 @@ type TestedTrip struct {
 
 func (x *TestedTrip) Reset() {
 	*x = TestedTrip{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +4424,7 @@ func (x *TestedTrip) String() string {
 func (*TestedTrip) ProtoMessage() {}
 
 func (x *TestedTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +4437,7 @@ func (x *TestedTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestedTrip.ProtoReflect.Descriptor instead.
 func (*TestedTrip) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TestedTrip) GetAt() *timestamppb.Timestamp {
@@ -2763,7 +4492,7 @@ type SetExternalRequest struct {
 
 func (x *SetExternalRequest) Reset() {
 	*x = SetExternalRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +4504,7 @@ func (x *SetExternalRequest) String() string {
 func (*SetExternalRequest) ProtoMessage() {}
 
 func (x *SetExternalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +4517,7 @@ func (x *SetExternalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExternalRequest.ProtoReflect.Descriptor instead.
 func (*SetExternalRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetExternalRequest) GetService() string {
@@ -2814,7 +4543,7 @@ type SetExternalResponse struct {
 
 func (x *SetExternalResponse) Reset() {
 	*x = SetExternalResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2826,7 +4555,7 @@ func (x *SetExternalResponse) String() string {
 func (*SetExternalResponse) ProtoMessage() {}
 
 func (x *SetExternalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2839,7 +4568,7 @@ func (x *SetExternalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExternalResponse.ProtoReflect.Descriptor instead.
 func (*SetExternalResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetExternalResponse) GetExternal() *External {
@@ -2857,7 +4586,7 @@ type ListExternalsRequest struct {
 
 func (x *ListExternalsRequest) Reset() {
 	*x = ListExternalsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +4598,7 @@ func (x *ListExternalsRequest) String() string {
 func (*ListExternalsRequest) ProtoMessage() {}
 
 func (x *ListExternalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +4611,7 @@ func (x *ListExternalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListExternalsRequest.ProtoReflect.Descriptor instead.
 func (*ListExternalsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
 type ListExternalsResponse struct {
@@ -2894,7 +4623,7 @@ type ListExternalsResponse struct {
 
 func (x *ListExternalsResponse) Reset() {
 	*x = ListExternalsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +4635,7 @@ func (x *ListExternalsResponse) String() string {
 func (*ListExternalsResponse) ProtoMessage() {}
 
 func (x *ListExternalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +4648,7 @@ func (x *ListExternalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListExternalsResponse.ProtoReflect.Descriptor instead.
 func (*ListExternalsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListExternalsResponse) GetExternals() []*External {
@@ -2941,7 +4670,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +4682,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +4695,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *External) GetService() string {
@@ -2996,7 +4725,7 @@ type ExternalEndpoint struct {
 
 func (x *ExternalEndpoint) Reset() {
 	*x = ExternalEndpoint{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3008,7 +4737,7 @@ func (x *ExternalEndpoint) String() string {
 func (*ExternalEndpoint) ProtoMessage() {}
 
 func (x *ExternalEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3021,7 +4750,7 @@ func (x *ExternalEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalEndpoint.ProtoReflect.Descriptor instead.
 func (*ExternalEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ExternalEndpoint) GetAddress() string {
@@ -3054,7 +4783,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +4795,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +4808,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetPolicyRequest) GetService() string {
@@ -3101,7 +4830,7 @@ type GetPolicyResponse struct {
 
 func (x *GetPolicyResponse) Reset() {
 	*x = GetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3113,7 +4842,7 @@ func (x *GetPolicyResponse) String() string {
 func (*GetPolicyResponse) ProtoMessage() {}
 
 func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3126,7 +4855,7 @@ func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*GetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetPolicyResponse) GetService() string {
@@ -3162,7 +4891,7 @@ type SetPolicyRequest struct {
 
 func (x *SetPolicyRequest) Reset() {
 	*x = SetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +4903,7 @@ func (x *SetPolicyRequest) String() string {
 func (*SetPolicyRequest) ProtoMessage() {}
 
 func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +4916,7 @@ func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SetPolicyRequest) GetService() string {
@@ -3220,7 +4949,7 @@ type SetPolicyResponse struct {
 
 func (x *SetPolicyResponse) Reset() {
 	*x = SetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +4961,7 @@ func (x *SetPolicyResponse) String() string {
 func (*SetPolicyResponse) ProtoMessage() {}
 
 func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +4974,7 @@ func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
@@ -3274,7 +5003,7 @@ type ServicePolicy struct {
 
 func (x *ServicePolicy) Reset() {
 	*x = ServicePolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +5015,7 @@ func (x *ServicePolicy) String() string {
 func (*ServicePolicy) ProtoMessage() {}
 
 func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +5028,7 @@ func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePolicy.ProtoReflect.Descriptor instead.
 func (*ServicePolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ServicePolicy) GetOwner() string {
@@ -3351,7 +5080,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3363,7 +5092,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3376,7 +5105,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -3405,7 +5134,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3417,7 +5146,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3430,7 +5159,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -3462,7 +5191,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3474,7 +5203,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3487,7 +5216,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -3527,7 +5256,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +5268,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +5281,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*GuardState {
@@ -3566,7 +5295,169 @@ var File_fairlead_v1_discovery_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
-	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"H\n" +
+	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"0\n" +
+	"\x14ListInstancesRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xf1\x01\n" +
+	"\x15ListInstancesResponse\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12;\n" +
+	"\tinstances\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceStandingR\tinstances\x12\x1c\n" +
+	"\tobserving\x18\x03 \x01(\bR\tobserving\x12/\n" +
+	"\x06guards\x18\x04 \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x122\n" +
+	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xea\x01\n" +
+	"\n" +
+	"GuardState\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x12\n" +
+	"\x04mode\x18\x03 \x01(\tR\x04mode\x12\x18\n" +
+	"\acounted\x18\x04 \x01(\x05R\acounted\x12\x0e\n" +
+	"\x02in\x18\x05 \x01(\x05R\x02in\x12\x16\n" +
+	"\x06served\x18\x06 \x01(\x05R\x06served\x12\x1a\n" +
+	"\bdecision\x18\a \x01(\tR\bdecision\x12\x0e\n" +
+	"\x02by\x18\b \x01(\tR\x02by\x120\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xac\x03\n" +
+	"\x10InstanceStanding\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
+	"\x04slot\x18\x03 \x01(\tR\x04slot\x12\x12\n" +
+	"\x04host\x18\x04 \x01(\tR\x04host\x12\x12\n" +
+	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x18\n" +
+	"\aaddress\x18\x06 \x01(\tR\aaddress\x12\x18\n" +
+	"\averdict\x18\a \x01(\tR\averdict\x12\x12\n" +
+	"\x04rule\x18\b \x01(\tR\x04rule\x12\x16\n" +
+	"\x06weight\x18\t \x01(\x01R\x06weight\x120\n" +
+	"\x05since\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12 \n" +
+	"\vterminating\x18\v \x01(\bR\vterminating\x12\x18\n" +
+	"\achanges\x18\f \x01(\x05R\achanges\x127\n" +
+	"\n" +
+	"confidence\x18\r \x01(\v2\x17.fairlead.v1.ConfidenceR\n" +
+	"confidence\x12)\n" +
+	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\"k\n" +
+	"\n" +
+	"Confidence\x12\x14\n" +
+	"\x05heard\x18\x01 \x03(\tR\x05heard\x12\x1a\n" +
+	"\bdeclared\x18\x02 \x01(\x05R\bdeclared\x12+\n" +
+	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
+	"\x16ExplainInstanceRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xb1\x02\n" +
+	"\x17ExplainInstanceResponse\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
+	"\binstance\x18\x02 \x01(\v2\x1d.fairlead.v1.InstanceStandingR\binstance\x12\x10\n" +
+	"\x03why\x18\x03 \x01(\tR\x03why\x12\x1a\n" +
+	"\bevidence\x18\x04 \x03(\tR\bevidence\x12\x12\n" +
+	"\x04next\x18\x05 \x01(\tR\x04next\x12\x12\n" +
+	"\x04view\x18\x06 \x01(\tR\x04view\x12:\n" +
+	"\fview_holders\x18\a \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12/\n" +
+	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\"d\n" +
+	"\x16ListTransitionsRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\x05R\x05limit\"\xa5\x01\n" +
+	"\x17ListTransitionsResponse\x129\n" +
+	"\vtransitions\x18\x01 \x03(\v2\x17.fairlead.v1.TransitionR\vtransitions\x125\n" +
+	"\bpolicies\x18\x02 \x03(\v2\x19.fairlead.v1.PolicyChangeR\bpolicies\x12\x18\n" +
+	"\amissing\x18\x03 \x01(\tR\amissing\"x\n" +
+	"\fPolicyChange\x12*\n" +
+	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x0e\n" +
+	"\x02by\x18\x02 \x01(\tR\x02by\x12\x12\n" +
+	"\x04what\x18\x03 \x01(\tR\x04what\x12\x18\n" +
+	"\achanges\x18\x04 \x03(\tR\achanges\"\x88\x02\n" +
+	"\n" +
+	"Transition\x12*\n" +
+	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x04 \x01(\tR\x02to\x12\x12\n" +
+	"\x04rule\x18\x05 \x01(\tR\x04rule\x12\x16\n" +
+	"\x06weight\x18\x06 \x01(\x01R\x06weight\x12\x10\n" +
+	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
+	"\bevidence\x18\b \x03(\tR\bevidence\x12 \n" +
+	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x12\n" +
+	"\x04late\x18\n" +
+	" \x01(\bR\x04late\".\n" +
+	"\x12GetContractRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\x84\x01\n" +
+	"\x13GetContractResponse\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
+	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\x12\x1a\n" +
+	"\bdeclared\x18\x03 \x01(\bR\bdeclared\"g\n" +
+	"\x12SetContractRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
+	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"N\n" +
+	"\x13SetContractResponse\x127\n" +
+	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xa4\a\n" +
+	"\x0eHealthContract\x124\n" +
+	"\aprofile\x18\x01 \x01(\v2\x1a.fairlead.v1.HealthProfileR\aprofile\x12*\n" +
+	"\x0eprobe_interval\x18\x02 \x01(\x05H\x00R\rprobeInterval\x88\x01\x01\x12 \n" +
+	"\thalf_life\x18\x03 \x01(\x05H\x01R\bhalfLife\x88\x01\x01\x12'\n" +
+	"\rout_by_probes\x18\x04 \x01(\x01H\x02R\voutByProbes\x88\x01\x01\x12+\n" +
+	"\x0fout_by_outcomes\x18\x05 \x01(\x01H\x03R\routByOutcomes\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"degrade_at\x18\x06 \x01(\x01H\x04R\tdegradeAt\x88\x01\x01\x12\x13\n" +
+	"\x02in\x18\a \x01(\x01H\x05R\x02in\x88\x01\x01\x12\x19\n" +
+	"\x05worse\x18\b \x01(\x01H\x06R\x05worse\x88\x01\x01\x12&\n" +
+	"\freturn_after\x18\t \x01(\x05H\aR\vreturnAfter\x88\x01\x01\x12#\n" +
+	"\n" +
+	"sufficient\x18\n" +
+	" \x01(\rH\bR\n" +
+	"sufficient\x88\x01\x01\x12&\n" +
+	"\fsilent_after\x18\v \x01(\x05H\tR\vsilentAfter\x88\x01\x01\x12(\n" +
+	"\rsilence_fails\x18\f \x01(\bH\n" +
+	"R\fsilenceFails\x88\x01\x01\x12\x17\n" +
+	"\x04ramp\x18\r \x01(\x05H\vR\x04ramp\x88\x01\x01\x12A\n" +
+	"\fdependencies\x18\x0e \x03(\v2\x1d.fairlead.v1.HealthDependencyR\fdependencies\x12.\n" +
+	"\x05check\x18\x0f \x01(\v2\x18.fairlead.v1.HealthCheckR\x05check\x12+\n" +
+	"\x0fleast_by_probes\x18\x10 \x01(\x01H\fR\rleastByProbes\x88\x01\x01\x12/\n" +
+	"\x11least_by_outcomes\x18\x11 \x01(\x01H\rR\x0fleastByOutcomes\x88\x01\x01B\x11\n" +
+	"\x0f_probe_intervalB\f\n" +
+	"\n" +
+	"_half_lifeB\x10\n" +
+	"\x0e_out_by_probesB\x12\n" +
+	"\x10_out_by_outcomesB\r\n" +
+	"\v_degrade_atB\x05\n" +
+	"\x03_inB\b\n" +
+	"\x06_worseB\x0f\n" +
+	"\r_return_afterB\r\n" +
+	"\v_sufficientB\x0f\n" +
+	"\r_silent_afterB\x10\n" +
+	"\x0e_silence_failsB\a\n" +
+	"\x05_rampB\x12\n" +
+	"\x10_least_by_probesB\x14\n" +
+	"\x12_least_by_outcomes\"5\n" +
+	"\vHealthCheck\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\"U\n" +
+	"\rHealthProfile\x12\x14\n" +
+	"\x05probe\x18\x01 \x01(\bR\x05probe\x12\x12\n" +
+	"\x04self\x18\x02 \x01(\bR\x04self\x12\x1a\n" +
+	"\boutcomes\x18\x03 \x01(\bR\boutcomes\"l\n" +
+	"\x10HealthDependency\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tauthority\x18\x02 \x01(\tR\tauthority\x12\x1b\n" +
+	"\x06shared\x18\x03 \x01(\bH\x00R\x06shared\x88\x01\x01B\t\n" +
+	"\a_shared\"\x14\n" +
+	"\x12ListProbersRequest\"\x86\x01\n" +
+	"\x13ListProbersResponse\x123\n" +
+	"\aprobers\x18\x01 \x03(\v2\x19.fairlead.v1.ProberStatusR\aprobers\x12\x1c\n" +
+	"\tobserving\x18\x02 \x01(\bR\tobserving\x12\x1c\n" +
+	"\tunwatched\x18\x03 \x01(\x05R\tunwatched\"\x91\x03\n" +
+	"\fProberStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x1c\n" +
+	"\tconnected\x18\x03 \x01(\bR\tconnected\x121\n" +
+	"\x06silent\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x18\n" +
+	"\atargets\x18\x05 \x01(\x05R\atargets\x12\x1a\n" +
+	"\bborrowed\x18\x06 \x01(\x05R\bborrowed\x12\x1e\n" +
+	"\n" +
+	"assignment\x18\a \x01(\x04R\n" +
+	"assignment\x121\n" +
+	"\x06looked\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06looked\x12\x12\n" +
+	"\x04gone\x18\t \x01(\bR\x04gone\x12\x18\n" +
+	"\asuspect\x18\n" +
+	" \x01(\bR\asuspect\x12?\n" +
+	"\rsuspect_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fsuspectSince\x12\x10\n" +
+	"\x03why\x18\f \x01(\tR\x03why\"H\n" +
 	"\x13PrepareDrillRequest\x121\n" +
 	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\"{\n" +
 	"\x14PrepareDrillResponse\x121\n" +
@@ -3842,8 +5733,14 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06accept\x18\x04 \x01(\bR\x06accept\"H\n" +
 	"\x13DecideGuardResponse\x121\n" +
-	"\adecided\x18\x01 \x03(\v2\x17.fairlead.v1.GuardStateR\adecided2\xdd\t\n" +
-	"\x13DiscoveryAPIService\x12J\n" +
+	"\adecided\x18\x01 \x03(\v2\x17.fairlead.v1.GuardStateR\adecided2\xe7\r\n" +
+	"\x13DiscoveryAPIService\x12V\n" +
+	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
+	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12\\\n" +
+	"\x0fListTransitions\x12#.fairlead.v1.ListTransitionsRequest\x1a$.fairlead.v1.ListTransitionsResponse\x12P\n" +
+	"\vGetContract\x12\x1f.fairlead.v1.GetContractRequest\x1a .fairlead.v1.GetContractResponse\x12P\n" +
+	"\vSetContract\x12\x1f.fairlead.v1.SetContractRequest\x1a .fairlead.v1.SetContractResponse\x12P\n" +
+	"\vListProbers\x12\x1f.fairlead.v1.ListProbersRequest\x1a .fairlead.v1.ListProbersResponse\x12J\n" +
 	"\tListFlaps\x12\x1d.fairlead.v1.ListFlapsRequest\x1a\x1e.fairlead.v1.ListFlapsResponse\x12P\n" +
 	"\vDiffRuntime\x12\x1f.fairlead.v1.DiffRuntimeRequest\x1a .fairlead.v1.DiffRuntimeResponse\x12S\n" +
 	"\fTestContract\x12 .fairlead.v1.TestContractRequest\x1a!.fairlead.v1.TestContractResponse\x12P\n" +
@@ -3873,159 +5770,216 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_discovery_proto_rawDescData
 }
 
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
-	(*PrepareDrillRequest)(nil),     // 0: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),    // 1: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),       // 2: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),      // 3: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),         // 4: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),        // 5: fairlead.v1.GetDrillResponse
-	(*EndDrillRequest)(nil),         // 6: fairlead.v1.EndDrillRequest
-	(*EndDrillResponse)(nil),        // 7: fairlead.v1.EndDrillResponse
-	(*Drill)(nil),                   // 8: fairlead.v1.Drill
-	(*DrillRouter)(nil),             // 9: fairlead.v1.DrillRouter
-	(*DrillParty)(nil),              // 10: fairlead.v1.DrillParty
-	(*DrillVerdict)(nil),            // 11: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),  // 12: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil), // 13: fairlead.v1.ListSubscribersResponse
-	(*HeldVersion)(nil),             // 14: fairlead.v1.HeldVersion
-	(*SubscriberRow)(nil),           // 15: fairlead.v1.SubscriberRow
-	(*ListRoutersRequest)(nil),      // 16: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),     // 17: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                  // 18: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),   // 19: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),  // 20: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),      // 21: fairlead.v1.PropagationLatency
-	(*PropagationPromise)(nil),      // 22: fairlead.v1.PropagationPromise
-	(*ListFlapsRequest)(nil),        // 23: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),       // 24: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),              // 25: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),      // 26: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),     // 27: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),           // 28: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),       // 29: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),     // 30: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),    // 31: fairlead.v1.TestContractResponse
-	(*TestedRemoval)(nil),           // 32: fairlead.v1.TestedRemoval
-	(*TestedTrip)(nil),              // 33: fairlead.v1.TestedTrip
-	(*SetExternalRequest)(nil),      // 34: fairlead.v1.SetExternalRequest
-	(*SetExternalResponse)(nil),     // 35: fairlead.v1.SetExternalResponse
-	(*ListExternalsRequest)(nil),    // 36: fairlead.v1.ListExternalsRequest
-	(*ListExternalsResponse)(nil),   // 37: fairlead.v1.ListExternalsResponse
-	(*External)(nil),                // 38: fairlead.v1.External
-	(*ExternalEndpoint)(nil),        // 39: fairlead.v1.ExternalEndpoint
-	(*GetPolicyRequest)(nil),        // 40: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),       // 41: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),        // 42: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),       // 43: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),           // 44: fairlead.v1.ServicePolicy
-	(*GuardPolicy)(nil),             // 45: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),              // 46: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),      // 47: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),     // 48: fairlead.v1.DecideGuardResponse
-	(*durationpb.Duration)(nil),     // 49: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 50: google.protobuf.Timestamp
-	(*Transition)(nil),              // 51: fairlead.v1.Transition
-	(*HealthContract)(nil),          // 52: fairlead.v1.HealthContract
-	(*GuardState)(nil),              // 53: fairlead.v1.GuardState
+	(*ListInstancesRequest)(nil),    // 0: fairlead.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),   // 1: fairlead.v1.ListInstancesResponse
+	(*GuardState)(nil),              // 2: fairlead.v1.GuardState
+	(*InstanceStanding)(nil),        // 3: fairlead.v1.InstanceStanding
+	(*Confidence)(nil),              // 4: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),  // 5: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil), // 6: fairlead.v1.ExplainInstanceResponse
+	(*ListTransitionsRequest)(nil),  // 7: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil), // 8: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),            // 9: fairlead.v1.PolicyChange
+	(*Transition)(nil),              // 10: fairlead.v1.Transition
+	(*GetContractRequest)(nil),      // 11: fairlead.v1.GetContractRequest
+	(*GetContractResponse)(nil),     // 12: fairlead.v1.GetContractResponse
+	(*SetContractRequest)(nil),      // 13: fairlead.v1.SetContractRequest
+	(*SetContractResponse)(nil),     // 14: fairlead.v1.SetContractResponse
+	(*HealthContract)(nil),          // 15: fairlead.v1.HealthContract
+	(*HealthCheck)(nil),             // 16: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),           // 17: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),        // 18: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),      // 19: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),     // 20: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),            // 21: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),     // 22: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),    // 23: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),       // 24: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),      // 25: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),         // 26: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),        // 27: fairlead.v1.GetDrillResponse
+	(*EndDrillRequest)(nil),         // 28: fairlead.v1.EndDrillRequest
+	(*EndDrillResponse)(nil),        // 29: fairlead.v1.EndDrillResponse
+	(*Drill)(nil),                   // 30: fairlead.v1.Drill
+	(*DrillRouter)(nil),             // 31: fairlead.v1.DrillRouter
+	(*DrillParty)(nil),              // 32: fairlead.v1.DrillParty
+	(*DrillVerdict)(nil),            // 33: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),  // 34: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil), // 35: fairlead.v1.ListSubscribersResponse
+	(*HeldVersion)(nil),             // 36: fairlead.v1.HeldVersion
+	(*SubscriberRow)(nil),           // 37: fairlead.v1.SubscriberRow
+	(*ListRoutersRequest)(nil),      // 38: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),     // 39: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                  // 40: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),   // 41: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),  // 42: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),      // 43: fairlead.v1.PropagationLatency
+	(*PropagationPromise)(nil),      // 44: fairlead.v1.PropagationPromise
+	(*ListFlapsRequest)(nil),        // 45: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),       // 46: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),              // 47: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),      // 48: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),     // 49: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),           // 50: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),       // 51: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),     // 52: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),    // 53: fairlead.v1.TestContractResponse
+	(*TestedRemoval)(nil),           // 54: fairlead.v1.TestedRemoval
+	(*TestedTrip)(nil),              // 55: fairlead.v1.TestedTrip
+	(*SetExternalRequest)(nil),      // 56: fairlead.v1.SetExternalRequest
+	(*SetExternalResponse)(nil),     // 57: fairlead.v1.SetExternalResponse
+	(*ListExternalsRequest)(nil),    // 58: fairlead.v1.ListExternalsRequest
+	(*ListExternalsResponse)(nil),   // 59: fairlead.v1.ListExternalsResponse
+	(*External)(nil),                // 60: fairlead.v1.External
+	(*ExternalEndpoint)(nil),        // 61: fairlead.v1.ExternalEndpoint
+	(*GetPolicyRequest)(nil),        // 62: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),       // 63: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),        // 64: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),       // 65: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),           // 66: fairlead.v1.ServicePolicy
+	(*GuardPolicy)(nil),             // 67: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),              // 68: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),      // 69: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),     // 70: fairlead.v1.DecideGuardResponse
+	(*ServiceHealth)(nil),           // 71: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),   // 72: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 73: google.protobuf.Duration
+	(*ViewHolder)(nil),              // 74: fairlead.v1.ViewHolder
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
-	49, // 0: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
-	49, // 1: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
-	49, // 2: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
-	8,  // 3: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	8,  // 4: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	50, // 5: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	49, // 6: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
-	49, // 7: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	10, // 8: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
-	11, // 9: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	9,  // 10: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	49, // 11: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
-	49, // 12: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
-	49, // 13: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
-	49, // 14: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
-	49, // 15: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
-	49, // 16: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
-	14, // 17: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
-	15, // 18: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
-	49, // 19: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
-	49, // 20: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
-	49, // 21: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
-	49, // 22: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
-	18, // 23: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	49, // 24: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
-	21, // 25: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	22, // 26: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
-	15, // 27: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
-	49, // 28: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
-	49, // 29: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	49, // 30: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
-	49, // 31: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	49, // 32: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	49, // 33: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
-	25, // 34: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	50, // 35: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	49, // 36: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
-	51, // 37: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
-	28, // 38: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	29, // 39: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	49, // 40: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	52, // 41: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	49, // 42: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	50, // 43: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	50, // 44: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	32, // 45: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
-	32, // 46: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
-	33, // 47: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
-	50, // 48: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
-	50, // 49: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
-	39, // 50: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	38, // 51: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
-	38, // 52: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
-	39, // 53: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	44, // 54: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	44, // 55: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	44, // 56: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	45, // 57: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	46, // 58: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	53, // 59: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
-	23, // 60: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	26, // 61: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	30, // 62: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	34, // 63: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
-	36, // 64: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
-	40, // 65: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	42, // 66: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	47, // 67: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	12, // 68: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	16, // 69: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	19, // 70: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	0,  // 71: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	2,  // 72: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	4,  // 73: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	6,  // 74: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
-	24, // 75: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	27, // 76: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	31, // 77: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	35, // 78: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
-	37, // 79: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
-	41, // 80: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	43, // 81: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	48, // 82: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	13, // 83: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	17, // 84: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	20, // 85: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	1,  // 86: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	3,  // 87: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	5,  // 88: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	7,  // 89: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
-	75, // [75:90] is the sub-list for method output_type
-	60, // [60:75] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	3,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
+	2,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
+	71,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	72,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
+	72,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
+	4,   // 5: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
+	73,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	3,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
+	74,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	2,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
+	10,  // 10: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	9,   // 11: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	72,  // 12: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	72,  // 13: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	15,  // 14: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	15,  // 15: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	15,  // 16: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	17,  // 17: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	18,  // 18: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	16,  // 19: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	21,  // 20: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	73,  // 21: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
+	73,  // 22: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
+	72,  // 23: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	73,  // 24: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
+	73,  // 25: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
+	73,  // 26: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
+	30,  // 27: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	30,  // 28: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	72,  // 29: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	73,  // 30: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
+	73,  // 31: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	32,  // 32: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
+	33,  // 33: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	31,  // 34: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	73,  // 35: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
+	73,  // 36: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
+	73,  // 37: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
+	73,  // 38: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
+	73,  // 39: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
+	73,  // 40: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
+	36,  // 41: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
+	37,  // 42: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
+	73,  // 43: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
+	73,  // 44: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
+	73,  // 45: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
+	73,  // 46: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
+	40,  // 47: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	73,  // 48: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
+	43,  // 49: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	44,  // 50: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
+	37,  // 51: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
+	73,  // 52: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
+	73,  // 53: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	73,  // 54: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
+	73,  // 55: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	73,  // 56: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	73,  // 57: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
+	47,  // 58: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	72,  // 59: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	73,  // 60: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
+	10,  // 61: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
+	50,  // 62: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	51,  // 63: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	73,  // 64: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	15,  // 65: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	73,  // 66: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	72,  // 67: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	72,  // 68: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	54,  // 69: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
+	54,  // 70: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
+	55,  // 71: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
+	72,  // 72: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
+	72,  // 73: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
+	61,  // 74: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	60,  // 75: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
+	60,  // 76: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
+	61,  // 77: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	66,  // 78: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	66,  // 79: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
+	66,  // 80: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	67,  // 81: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	68,  // 82: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	2,   // 83: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
+	0,   // 84: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	5,   // 85: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	7,   // 86: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	11,  // 87: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	13,  // 88: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	19,  // 89: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	45,  // 90: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	48,  // 91: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	52,  // 92: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	56,  // 93: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
+	58,  // 94: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
+	62,  // 95: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	64,  // 96: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	69,  // 97: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	34,  // 98: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	38,  // 99: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	41,  // 100: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	22,  // 101: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	24,  // 102: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	26,  // 103: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	28,  // 104: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
+	1,   // 105: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	6,   // 106: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	8,   // 107: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	12,  // 108: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	14,  // 109: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	20,  // 110: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	46,  // 111: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	49,  // 112: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	53,  // 113: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	57,  // 114: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
+	59,  // 115: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
+	63,  // 116: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	65,  // 117: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	70,  // 118: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	35,  // 119: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	39,  // 120: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	42,  // 121: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	23,  // 122: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	25,  // 123: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	27,  // 124: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	29,  // 125: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
+	105, // [105:126] is the sub-list for method output_type
+	84,  // [84:105] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -4034,14 +5988,16 @@ func file_fairlead_v1_discovery_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
-	file_fairlead_v1_discovery_proto_msgTypes[45].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[15].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[18].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[67].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   49,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,6 +19,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
+	DiscoveryAPIService_ListInstances_FullMethodName   = "/fairlead.v1.DiscoveryAPIService/ListInstances"
+	DiscoveryAPIService_ExplainInstance_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
+	DiscoveryAPIService_ListTransitions_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
+	DiscoveryAPIService_GetContract_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/GetContract"
+	DiscoveryAPIService_SetContract_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/SetContract"
+	DiscoveryAPIService_ListProbers_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListProbers"
 	DiscoveryAPIService_ListFlaps_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
 	DiscoveryAPIService_DiffRuntime_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
 	DiscoveryAPIService_TestContract_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/TestContract"
@@ -40,9 +46,22 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// DiscoveryAPIService shows what the discovery plane knows and why, beyond the
-// verdicts themselves.
+// DiscoveryAPIService reports which instances can serve and why, and configures discovery.
 type DiscoveryAPIServiceClient interface {
+	// ListInstances says what is believed of each instance, and since when.
+	ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error)
+	// ExplainInstance says why: what each class of evidence says, the rule that
+	// decided, and what would change it.
+	ExplainInstance(ctx context.Context, in *ExplainInstanceRequest, opts ...grpc.CallOption) (*ExplainInstanceResponse, error)
+	// ListTransitions is the history of verdicts, oldest first.
+	ListTransitions(ctx context.Context, in *ListTransitionsRequest, opts ...grpc.CallOption) (*ListTransitionsResponse, error)
+	// GetContract is the contract in force, and whether it was declared.
+	GetContract(ctx context.Context, in *GetContractRequest, opts ...grpc.CallOption) (*GetContractResponse, error)
+	// SetContract declares a health contract; what is left out is as in the
+	// default. A dangerous one is refused with the reason.
+	SetContract(ctx context.Context, in *SetContractRequest, opts ...grpc.CallOption) (*SetContractResponse, error)
+	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	ListProbers(ctx context.Context, in *ListProbersRequest, opts ...grpc.CallOption) (*ListProbersResponse, error)
 	// ListFlaps says who came and went too often, with the changes that earned it.
 	ListFlaps(ctx context.Context, in *ListFlapsRequest, opts ...grpc.CallOption) (*ListFlapsResponse, error)
 	// DiffRuntime compares, row by row, what the authorities say exists with the
@@ -89,6 +108,66 @@ type discoveryAPIServiceClient struct {
 
 func NewDiscoveryAPIServiceClient(cc grpc.ClientConnInterface) DiscoveryAPIServiceClient {
 	return &discoveryAPIServiceClient{cc}
+}
+
+func (c *discoveryAPIServiceClient) ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListInstancesResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_ListInstances_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryAPIServiceClient) ExplainInstance(ctx context.Context, in *ExplainInstanceRequest, opts ...grpc.CallOption) (*ExplainInstanceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExplainInstanceResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_ExplainInstance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryAPIServiceClient) ListTransitions(ctx context.Context, in *ListTransitionsRequest, opts ...grpc.CallOption) (*ListTransitionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListTransitionsResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_ListTransitions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryAPIServiceClient) GetContract(ctx context.Context, in *GetContractRequest, opts ...grpc.CallOption) (*GetContractResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetContractResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_GetContract_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryAPIServiceClient) SetContract(ctx context.Context, in *SetContractRequest, opts ...grpc.CallOption) (*SetContractResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetContractResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetContract_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *discoveryAPIServiceClient) ListProbers(ctx context.Context, in *ListProbersRequest, opts ...grpc.CallOption) (*ListProbersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListProbersResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_ListProbers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
 }
 
 func (c *discoveryAPIServiceClient) ListFlaps(ctx context.Context, in *ListFlapsRequest, opts ...grpc.CallOption) (*ListFlapsResponse, error) {
@@ -245,9 +324,22 @@ func (c *discoveryAPIServiceClient) EndDrill(ctx context.Context, in *EndDrillRe
 // All implementations must embed UnimplementedDiscoveryAPIServiceServer
 // for forward compatibility.
 //
-// DiscoveryAPIService shows what the discovery plane knows and why, beyond the
-// verdicts themselves.
+// DiscoveryAPIService reports which instances can serve and why, and configures discovery.
 type DiscoveryAPIServiceServer interface {
+	// ListInstances says what is believed of each instance, and since when.
+	ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error)
+	// ExplainInstance says why: what each class of evidence says, the rule that
+	// decided, and what would change it.
+	ExplainInstance(context.Context, *ExplainInstanceRequest) (*ExplainInstanceResponse, error)
+	// ListTransitions is the history of verdicts, oldest first.
+	ListTransitions(context.Context, *ListTransitionsRequest) (*ListTransitionsResponse, error)
+	// GetContract is the contract in force, and whether it was declared.
+	GetContract(context.Context, *GetContractRequest) (*GetContractResponse, error)
+	// SetContract declares a health contract; what is left out is as in the
+	// default. A dangerous one is refused with the reason.
+	SetContract(context.Context, *SetContractRequest) (*SetContractResponse, error)
+	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	ListProbers(context.Context, *ListProbersRequest) (*ListProbersResponse, error)
 	// ListFlaps says who came and went too often, with the changes that earned it.
 	ListFlaps(context.Context, *ListFlapsRequest) (*ListFlapsResponse, error)
 	// DiffRuntime compares, row by row, what the authorities say exists with the
@@ -296,6 +388,24 @@ type DiscoveryAPIServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedDiscoveryAPIServiceServer struct{}
 
+func (UnimplementedDiscoveryAPIServiceServer) ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListInstances not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) ExplainInstance(context.Context, *ExplainInstanceRequest) (*ExplainInstanceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExplainInstance not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) ListTransitions(context.Context, *ListTransitionsRequest) (*ListTransitionsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListTransitions not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) GetContract(context.Context, *GetContractRequest) (*GetContractResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetContract not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) SetContract(context.Context, *SetContractRequest) (*SetContractResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetContract not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) ListProbers(context.Context, *ListProbersRequest) (*ListProbersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListProbers not implemented")
+}
 func (UnimplementedDiscoveryAPIServiceServer) ListFlaps(context.Context, *ListFlapsRequest) (*ListFlapsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListFlaps not implemented")
 }
@@ -360,6 +470,114 @@ func RegisterDiscoveryAPIServiceServer(s grpc.ServiceRegistrar, srv DiscoveryAPI
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&DiscoveryAPIService_ServiceDesc, srv)
+}
+
+func _DiscoveryAPIService_ListInstances_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListInstancesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).ListInstances(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_ListInstances_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).ListInstances(ctx, req.(*ListInstancesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DiscoveryAPIService_ExplainInstance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExplainInstanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).ExplainInstance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_ExplainInstance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).ExplainInstance(ctx, req.(*ExplainInstanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DiscoveryAPIService_ListTransitions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListTransitionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).ListTransitions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_ListTransitions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).ListTransitions(ctx, req.(*ListTransitionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DiscoveryAPIService_GetContract_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetContractRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).GetContract(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_GetContract_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).GetContract(ctx, req.(*GetContractRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DiscoveryAPIService_SetContract_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetContractRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).SetContract(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_SetContract_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).SetContract(ctx, req.(*SetContractRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DiscoveryAPIService_ListProbers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListProbersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).ListProbers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_ListProbers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).ListProbers(ctx, req.(*ListProbersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
 }
 
 func _DiscoveryAPIService_ListFlaps_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -639,6 +857,30 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "fairlead.v1.DiscoveryAPIService",
 	HandlerType: (*DiscoveryAPIServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ListInstances",
+			Handler:    _DiscoveryAPIService_ListInstances_Handler,
+		},
+		{
+			MethodName: "ExplainInstance",
+			Handler:    _DiscoveryAPIService_ExplainInstance_Handler,
+		},
+		{
+			MethodName: "ListTransitions",
+			Handler:    _DiscoveryAPIService_ListTransitions_Handler,
+		},
+		{
+			MethodName: "GetContract",
+			Handler:    _DiscoveryAPIService_GetContract_Handler,
+		},
+		{
+			MethodName: "SetContract",
+			Handler:    _DiscoveryAPIService_SetContract_Handler,
+		},
+		{
+			MethodName: "ListProbers",
+			Handler:    _DiscoveryAPIService_ListProbers_Handler,
+		},
 		{
 			MethodName: "ListFlaps",
 			Handler:    _DiscoveryAPIService_ListFlaps_Handler,

@@ -3557,1499 +3557,6 @@ func (x *ExplainSection) GetLines() []string {
 	return nil
 }
 
-type ListInstancesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListInstancesRequest) Reset() {
-	*x = ListInstancesRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListInstancesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListInstancesRequest) ProtoMessage() {}
-
-func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
-func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
-}
-
-func (x *ListInstancesRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-type ListInstancesResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Service   string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Instances []*InstanceStanding    `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
-	// Observing says that this control leads and has begun to observe; false
-	// means that nothing is known yet.
-	Observing bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
-	// Guards that have tripped.
-	Guards        []*GuardState  `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
-	Health        *ServiceHealth `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListInstancesResponse) Reset() {
-	*x = ListInstancesResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListInstancesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListInstancesResponse) ProtoMessage() {}
-
-func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
-func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
-}
-
-func (x *ListInstancesResponse) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ListInstancesResponse) GetInstances() []*InstanceStanding {
-	if x != nil {
-		return x.Instances
-	}
-	return nil
-}
-
-func (x *ListInstancesResponse) GetObserving() bool {
-	if x != nil {
-		return x.Observing
-	}
-	return false
-}
-
-func (x *ListInstancesResponse) GetGuards() []*GuardState {
-	if x != nil {
-		return x.Guards
-	}
-	return nil
-}
-
-func (x *ListInstancesResponse) GetHealth() *ServiceHealth {
-	if x != nil {
-		return x.Health
-	}
-	return nil
-}
-
-// GuardState is one request group in one zone, or in several small ones, in
-// which health would leave too little.
-type GuardState struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Zone is empty where small zones are pooled.
-	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Mode is serve-all, hold or honour.
-	Mode    string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
-	Counted int32  `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
-	// In rotation by their verdicts, and served all the same.
-	In     int32 `protobuf:"varint,5,opt,name=in,proto3" json:"in,omitempty"`
-	Served int32 `protobuf:"varint,6,opt,name=served,proto3" json:"served,omitempty"`
-	// Decision is accepted or declined; empty in mode hold is that it waits for
-	// a person.
-	Decision      string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"`
-	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
-	Since         *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GuardState) Reset() {
-	*x = GuardState{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GuardState) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GuardState) ProtoMessage() {}
-
-func (x *GuardState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GuardState.ProtoReflect.Descriptor instead.
-func (*GuardState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
-}
-
-func (x *GuardState) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *GuardState) GetZone() string {
-	if x != nil {
-		return x.Zone
-	}
-	return ""
-}
-
-func (x *GuardState) GetMode() string {
-	if x != nil {
-		return x.Mode
-	}
-	return ""
-}
-
-func (x *GuardState) GetCounted() int32 {
-	if x != nil {
-		return x.Counted
-	}
-	return 0
-}
-
-func (x *GuardState) GetIn() int32 {
-	if x != nil {
-		return x.In
-	}
-	return 0
-}
-
-func (x *GuardState) GetServed() int32 {
-	if x != nil {
-		return x.Served
-	}
-	return 0
-}
-
-func (x *GuardState) GetDecision() string {
-	if x != nil {
-		return x.Decision
-	}
-	return ""
-}
-
-func (x *GuardState) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
-}
-
-func (x *GuardState) GetSince() *timestamppb.Timestamp {
-	if x != nil {
-		return x.Since
-	}
-	return nil
-}
-
-// InstanceStanding is what is believed of one instance.
-type InstanceStanding struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	Slot     string                 `protobuf:"bytes,3,opt,name=slot,proto3" json:"slot,omitempty"`
-	Host     string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
-	Zone     string                 `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
-	Address  string                 `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
-	// Verdict is eligible, degraded, ineligible or unknown.
-	Verdict string `protobuf:"bytes,7,opt,name=verdict,proto3" json:"verdict,omitempty"`
-	// Rule that decided, by its name.
-	Rule string `protobuf:"bytes,8,opt,name=rule,proto3" json:"rule,omitempty"`
-	// Weight that its view gives it, 0 to 1; 0 where it is not in the view.
-	Weight float64 `protobuf:"fixed64,9,opt,name=weight,proto3" json:"weight,omitempty"`
-	// Since when verdict and rule are what they are.
-	Since       *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=since,proto3" json:"since,omitempty"`
-	Terminating bool                   `protobuf:"varint,11,opt,name=terminating,proto3" json:"terminating,omitempty"`
-	// Changes between in and out of rotation by evidence, in ten minutes.
-	Changes int32 `protobuf:"varint,12,opt,name=changes,proto3" json:"changes,omitempty"`
-	// Confidence is what the verdict rests on; none where a fact decides and no
-	// evidence: the process ended, its lease did, or a person holds it out.
-	Confidence *Confidence `protobuf:"bytes,13,opt,name=confidence,proto3" json:"confidence,omitempty"`
-	// The instance's host is unreachable. The verdict still decides whether it gets traffic.
-	HostUnreachable bool `protobuf:"varint,14,opt,name=host_unreachable,json=hostUnreachable,proto3" json:"host_unreachable,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
-}
-
-func (x *InstanceStanding) Reset() {
-	*x = InstanceStanding{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InstanceStanding) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InstanceStanding) ProtoMessage() {}
-
-func (x *InstanceStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InstanceStanding.ProtoReflect.Descriptor instead.
-func (*InstanceStanding) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
-}
-
-func (x *InstanceStanding) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetRevision() string {
-	if x != nil {
-		return x.Revision
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetSlot() string {
-	if x != nil {
-		return x.Slot
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetZone() string {
-	if x != nil {
-		return x.Zone
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetVerdict() string {
-	if x != nil {
-		return x.Verdict
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetRule() string {
-	if x != nil {
-		return x.Rule
-	}
-	return ""
-}
-
-func (x *InstanceStanding) GetWeight() float64 {
-	if x != nil {
-		return x.Weight
-	}
-	return 0
-}
-
-func (x *InstanceStanding) GetSince() *timestamppb.Timestamp {
-	if x != nil {
-		return x.Since
-	}
-	return nil
-}
-
-func (x *InstanceStanding) GetTerminating() bool {
-	if x != nil {
-		return x.Terminating
-	}
-	return false
-}
-
-func (x *InstanceStanding) GetChanges() int32 {
-	if x != nil {
-		return x.Changes
-	}
-	return 0
-}
-
-func (x *InstanceStanding) GetConfidence() *Confidence {
-	if x != nil {
-		return x.Confidence
-	}
-	return nil
-}
-
-func (x *InstanceStanding) GetHostUnreachable() bool {
-	if x != nil {
-		return x.HostUnreachable
-	}
-	return false
-}
-
-// Confidence is how many kinds of witness are heard of an instance, and how
-// fresh their word is.
-type Confidence struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Heard are the classes of evidence that are not silent: probes, self, outcomes.
-	Heard []string `protobuf:"bytes,1,rep,name=heard,proto3" json:"heard,omitempty"`
-	// Declared is how many classes the service's capability profile names.
-	Declared int32 `protobuf:"varint,2,opt,name=declared,proto3" json:"declared,omitempty"`
-	// Age of the newest sample of any; none where there never was one.
-	Age           *durationpb.Duration `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Confidence) Reset() {
-	*x = Confidence{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Confidence) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Confidence) ProtoMessage() {}
-
-func (x *Confidence) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Confidence.ProtoReflect.Descriptor instead.
-func (*Confidence) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
-}
-
-func (x *Confidence) GetHeard() []string {
-	if x != nil {
-		return x.Heard
-	}
-	return nil
-}
-
-func (x *Confidence) GetDeclared() int32 {
-	if x != nil {
-		return x.Declared
-	}
-	return 0
-}
-
-func (x *Confidence) GetAge() *durationpb.Duration {
-	if x != nil {
-		return x.Age
-	}
-	return nil
-}
-
-type ExplainInstanceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Instance      string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ExplainInstanceRequest) Reset() {
-	*x = ExplainInstanceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ExplainInstanceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ExplainInstanceRequest) ProtoMessage() {}
-
-func (x *ExplainInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ExplainInstanceRequest.ProtoReflect.Descriptor instead.
-func (*ExplainInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
-}
-
-func (x *ExplainInstanceRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ExplainInstanceRequest) GetInstance() string {
-	if x != nil {
-		return x.Instance
-	}
-	return ""
-}
-
-type ExplainInstanceResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Instance *InstanceStanding      `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Why is the rule in a sentence, with its figures.
-	Why string `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`
-	// Evidence is what each class says: probes, self, outcomes.
-	Evidence []string `protobuf:"bytes,4,rep,name=evidence,proto3" json:"evidence,omitempty"`
-	// Next is what would change the verdict.
-	Next string `protobuf:"bytes,5,opt,name=next,proto3" json:"next,omitempty"`
-	// View is the version that is published.
-	View        string        `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
-	ViewHolders []*ViewHolder `protobuf:"bytes,7,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
-	// Guards of the service that have tripped.
-	Guards        []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ExplainInstanceResponse) Reset() {
-	*x = ExplainInstanceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ExplainInstanceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ExplainInstanceResponse) ProtoMessage() {}
-
-func (x *ExplainInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ExplainInstanceResponse.ProtoReflect.Descriptor instead.
-func (*ExplainInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
-}
-
-func (x *ExplainInstanceResponse) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ExplainInstanceResponse) GetInstance() *InstanceStanding {
-	if x != nil {
-		return x.Instance
-	}
-	return nil
-}
-
-func (x *ExplainInstanceResponse) GetWhy() string {
-	if x != nil {
-		return x.Why
-	}
-	return ""
-}
-
-func (x *ExplainInstanceResponse) GetEvidence() []string {
-	if x != nil {
-		return x.Evidence
-	}
-	return nil
-}
-
-func (x *ExplainInstanceResponse) GetNext() string {
-	if x != nil {
-		return x.Next
-	}
-	return ""
-}
-
-func (x *ExplainInstanceResponse) GetView() string {
-	if x != nil {
-		return x.View
-	}
-	return ""
-}
-
-func (x *ExplainInstanceResponse) GetViewHolders() []*ViewHolder {
-	if x != nil {
-		return x.ViewHolders
-	}
-	return nil
-}
-
-func (x *ExplainInstanceResponse) GetGuards() []*GuardState {
-	if x != nil {
-		return x.Guards
-	}
-	return nil
-}
-
-type ListTransitionsRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Instance; empty means all.
-	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Limit to the newest; zero means 100.
-	Limit         int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListTransitionsRequest) Reset() {
-	*x = ListTransitionsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListTransitionsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListTransitionsRequest) ProtoMessage() {}
-
-func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
-func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
-}
-
-func (x *ListTransitionsRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *ListTransitionsRequest) GetInstance() string {
-	if x != nil {
-		return x.Instance
-	}
-	return ""
-}
-
-func (x *ListTransitionsRequest) GetLimit() int32 {
-	if x != nil {
-		return x.Limit
-	}
-	return 0
-}
-
-type ListTransitionsResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Transitions []*Transition          `protobuf:"bytes,1,rep,name=transitions,proto3" json:"transitions,omitempty"`
-	// Policies are changes of what governs the verdicts, the oldest first; none
-	// where one instance is asked about.
-	Policies []*PolicyChange `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
-	// Missing says why not all of the sealed history could be read; empty if all
-	// that was asked for is here.
-	Missing       string `protobuf:"bytes,3,opt,name=missing,proto3" json:"missing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListTransitionsResponse) Reset() {
-	*x = ListTransitionsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListTransitionsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListTransitionsResponse) ProtoMessage() {}
-
-func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
-func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
-}
-
-func (x *ListTransitionsResponse) GetTransitions() []*Transition {
-	if x != nil {
-		return x.Transitions
-	}
-	return nil
-}
-
-func (x *ListTransitionsResponse) GetPolicies() []*PolicyChange {
-	if x != nil {
-		return x.Policies
-	}
-	return nil
-}
-
-func (x *ListTransitionsResponse) GetMissing() string {
-	if x != nil {
-		return x.Missing
-	}
-	return ""
-}
-
-// PolicyChange is a change of what governs the verdicts of a service.
-type PolicyChange struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	At    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	// By whom, as far as it is known.
-	By string `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
-	// What was changed: contract.
-	What string `protobuf:"bytes,3,opt,name=what,proto3" json:"what,omitempty"`
-	// Changes, field by field.
-	Changes       []string `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PolicyChange) Reset() {
-	*x = PolicyChange{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PolicyChange) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PolicyChange) ProtoMessage() {}
-
-func (x *PolicyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PolicyChange.ProtoReflect.Descriptor instead.
-func (*PolicyChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
-}
-
-func (x *PolicyChange) GetAt() *timestamppb.Timestamp {
-	if x != nil {
-		return x.At
-	}
-	return nil
-}
-
-func (x *PolicyChange) GetBy() string {
-	if x != nil {
-		return x.By
-	}
-	return ""
-}
-
-func (x *PolicyChange) GetWhat() string {
-	if x != nil {
-		return x.What
-	}
-	return ""
-}
-
-func (x *PolicyChange) GetChanges() []string {
-	if x != nil {
-		return x.Changes
-	}
-	return nil
-}
-
-type Transition struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	At       *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	From     string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To       string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	Rule     string                 `protobuf:"bytes,5,opt,name=rule,proto3" json:"rule,omitempty"`
-	Weight   float64                `protobuf:"fixed64,6,opt,name=weight,proto3" json:"weight,omitempty"`
-	Why      string                 `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
-	Evidence []string               `protobuf:"bytes,8,rep,name=evidence,proto3" json:"evidence,omitempty"`
-	// Quarantined says that this change began a quarantine.
-	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// Late says that it was in force before it was recorded.
-	Late          bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Transition) Reset() {
-	*x = Transition{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Transition) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Transition) ProtoMessage() {}
-
-func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Transition.ProtoReflect.Descriptor instead.
-func (*Transition) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
-}
-
-func (x *Transition) GetAt() *timestamppb.Timestamp {
-	if x != nil {
-		return x.At
-	}
-	return nil
-}
-
-func (x *Transition) GetInstance() string {
-	if x != nil {
-		return x.Instance
-	}
-	return ""
-}
-
-func (x *Transition) GetFrom() string {
-	if x != nil {
-		return x.From
-	}
-	return ""
-}
-
-func (x *Transition) GetTo() string {
-	if x != nil {
-		return x.To
-	}
-	return ""
-}
-
-func (x *Transition) GetRule() string {
-	if x != nil {
-		return x.Rule
-	}
-	return ""
-}
-
-func (x *Transition) GetWeight() float64 {
-	if x != nil {
-		return x.Weight
-	}
-	return 0
-}
-
-func (x *Transition) GetWhy() string {
-	if x != nil {
-		return x.Why
-	}
-	return ""
-}
-
-func (x *Transition) GetEvidence() []string {
-	if x != nil {
-		return x.Evidence
-	}
-	return nil
-}
-
-func (x *Transition) GetQuarantined() bool {
-	if x != nil {
-		return x.Quarantined
-	}
-	return false
-}
-
-func (x *Transition) GetLate() bool {
-	if x != nil {
-		return x.Late
-	}
-	return false
-}
-
-type GetContractRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetContractRequest) Reset() {
-	*x = GetContractRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetContractRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetContractRequest) ProtoMessage() {}
-
-func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetContractRequest.ProtoReflect.Descriptor instead.
-func (*GetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
-}
-
-func (x *GetContractRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-type GetContractResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Contract *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
-	// Declared says that a person set it; otherwise it is the default.
-	Declared      bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetContractResponse) Reset() {
-	*x = GetContractResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetContractResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetContractResponse) ProtoMessage() {}
-
-func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetContractResponse.ProtoReflect.Descriptor instead.
-func (*GetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
-}
-
-func (x *GetContractResponse) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *GetContractResponse) GetContract() *HealthContract {
-	if x != nil {
-		return x.Contract
-	}
-	return nil
-}
-
-func (x *GetContractResponse) GetDeclared() bool {
-	if x != nil {
-		return x.Declared
-	}
-	return false
-}
-
-type SetContractRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Contract      *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetContractRequest) Reset() {
-	*x = SetContractRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetContractRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetContractRequest) ProtoMessage() {}
-
-func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetContractRequest.ProtoReflect.Descriptor instead.
-func (*SetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
-}
-
-func (x *SetContractRequest) GetService() string {
-	if x != nil {
-		return x.Service
-	}
-	return ""
-}
-
-func (x *SetContractRequest) GetContract() *HealthContract {
-	if x != nil {
-		return x.Contract
-	}
-	return nil
-}
-
-type SetContractResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Contract with what was left out.
-	Contract      *HealthContract `protobuf:"bytes,1,opt,name=contract,proto3" json:"contract,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetContractResponse) Reset() {
-	*x = SetContractResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetContractResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetContractResponse) ProtoMessage() {}
-
-func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetContractResponse.ProtoReflect.Descriptor instead.
-func (*SetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
-}
-
-func (x *SetContractResponse) GetContract() *HealthContract {
-	if x != nil {
-		return x.Contract
-	}
-	return nil
-}
-
-// HealthContract says how the evidence about a service's instances is read.
-// Shares are numbers between 0 and 1, times are seconds.
-type HealthContract struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Profile       *HealthProfile         `protobuf:"bytes,1,opt,name=profile,proto3" json:"profile,omitempty"`
-	ProbeInterval *int32                 `protobuf:"varint,2,opt,name=probe_interval,json=probeInterval,proto3,oneof" json:"probe_interval,omitempty"`
-	HalfLife      *int32                 `protobuf:"varint,3,opt,name=half_life,json=halfLife,proto3,oneof" json:"half_life,omitempty"`
-	OutByProbes   *float64               `protobuf:"fixed64,4,opt,name=out_by_probes,json=outByProbes,proto3,oneof" json:"out_by_probes,omitempty"`
-	OutByOutcomes *float64               `protobuf:"fixed64,5,opt,name=out_by_outcomes,json=outByOutcomes,proto3,oneof" json:"out_by_outcomes,omitempty"`
-	DegradeAt     *float64               `protobuf:"fixed64,6,opt,name=degrade_at,json=degradeAt,proto3,oneof" json:"degrade_at,omitempty"`
-	In            *float64               `protobuf:"fixed64,7,opt,name=in,proto3,oneof" json:"in,omitempty"`
-	Worse         *float64               `protobuf:"fixed64,8,opt,name=worse,proto3,oneof" json:"worse,omitempty"`
-	ReturnAfter   *int32                 `protobuf:"varint,9,opt,name=return_after,json=returnAfter,proto3,oneof" json:"return_after,omitempty"`
-	Sufficient    *uint32                `protobuf:"varint,10,opt,name=sufficient,proto3,oneof" json:"sufficient,omitempty"`
-	SilentAfter   *int32                 `protobuf:"varint,11,opt,name=silent_after,json=silentAfter,proto3,oneof" json:"silent_after,omitempty"`
-	SilenceFails  *bool                  `protobuf:"varint,12,opt,name=silence_fails,json=silenceFails,proto3,oneof" json:"silence_fails,omitempty"`
-	Ramp          *int32                 `protobuf:"varint,13,opt,name=ramp,proto3,oneof" json:"ramp,omitempty"`
-	Dependencies  []*HealthDependency    `protobuf:"bytes,14,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
-	// Check says how probers look; where it is not said, by the service's ready
-	// path, or by a connection where it has none.
-	Check *HealthCheck `protobuf:"bytes,15,opt,name=check,proto3" json:"check,omitempty"`
-	// LeastByProbes is how much of its weight an instance keeps while only probes
-	// speak against it; 0: they may put it out by themselves.
-	LeastByProbes *float64 `protobuf:"fixed64,16,opt,name=least_by_probes,json=leastByProbes,proto3,oneof" json:"least_by_probes,omitempty"`
-	// LeastByOutcomes is the same of what callers saw.
-	LeastByOutcomes *float64 `protobuf:"fixed64,17,opt,name=least_by_outcomes,json=leastByOutcomes,proto3,oneof" json:"least_by_outcomes,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
-}
-
-func (x *HealthContract) Reset() {
-	*x = HealthContract{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HealthContract) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HealthContract) ProtoMessage() {}
-
-func (x *HealthContract) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HealthContract.ProtoReflect.Descriptor instead.
-func (*HealthContract) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
-}
-
-func (x *HealthContract) GetProfile() *HealthProfile {
-	if x != nil {
-		return x.Profile
-	}
-	return nil
-}
-
-func (x *HealthContract) GetProbeInterval() int32 {
-	if x != nil && x.ProbeInterval != nil {
-		return *x.ProbeInterval
-	}
-	return 0
-}
-
-func (x *HealthContract) GetHalfLife() int32 {
-	if x != nil && x.HalfLife != nil {
-		return *x.HalfLife
-	}
-	return 0
-}
-
-func (x *HealthContract) GetOutByProbes() float64 {
-	if x != nil && x.OutByProbes != nil {
-		return *x.OutByProbes
-	}
-	return 0
-}
-
-func (x *HealthContract) GetOutByOutcomes() float64 {
-	if x != nil && x.OutByOutcomes != nil {
-		return *x.OutByOutcomes
-	}
-	return 0
-}
-
-func (x *HealthContract) GetDegradeAt() float64 {
-	if x != nil && x.DegradeAt != nil {
-		return *x.DegradeAt
-	}
-	return 0
-}
-
-func (x *HealthContract) GetIn() float64 {
-	if x != nil && x.In != nil {
-		return *x.In
-	}
-	return 0
-}
-
-func (x *HealthContract) GetWorse() float64 {
-	if x != nil && x.Worse != nil {
-		return *x.Worse
-	}
-	return 0
-}
-
-func (x *HealthContract) GetReturnAfter() int32 {
-	if x != nil && x.ReturnAfter != nil {
-		return *x.ReturnAfter
-	}
-	return 0
-}
-
-func (x *HealthContract) GetSufficient() uint32 {
-	if x != nil && x.Sufficient != nil {
-		return *x.Sufficient
-	}
-	return 0
-}
-
-func (x *HealthContract) GetSilentAfter() int32 {
-	if x != nil && x.SilentAfter != nil {
-		return *x.SilentAfter
-	}
-	return 0
-}
-
-func (x *HealthContract) GetSilenceFails() bool {
-	if x != nil && x.SilenceFails != nil {
-		return *x.SilenceFails
-	}
-	return false
-}
-
-func (x *HealthContract) GetRamp() int32 {
-	if x != nil && x.Ramp != nil {
-		return *x.Ramp
-	}
-	return 0
-}
-
-func (x *HealthContract) GetDependencies() []*HealthDependency {
-	if x != nil {
-		return x.Dependencies
-	}
-	return nil
-}
-
-func (x *HealthContract) GetCheck() *HealthCheck {
-	if x != nil {
-		return x.Check
-	}
-	return nil
-}
-
-func (x *HealthContract) GetLeastByProbes() float64 {
-	if x != nil && x.LeastByProbes != nil {
-		return *x.LeastByProbes
-	}
-	return 0
-}
-
-func (x *HealthContract) GetLeastByOutcomes() float64 {
-	if x != nil && x.LeastByOutcomes != nil {
-		return *x.LeastByOutcomes
-	}
-	return 0
-}
-
-// HealthCheck is one kind of look.
-type HealthCheck struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Kind is tcp, http or grpc.
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Path of an HTTP look; service of a gRPC look.
-	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HealthCheck) Reset() {
-	*x = HealthCheck{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HealthCheck) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HealthCheck) ProtoMessage() {}
-
-func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
-func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
-}
-
-func (x *HealthCheck) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *HealthCheck) GetPath() string {
-	if x != nil {
-		return x.Path
-	}
-	return ""
-}
-
-// HealthProfile names the signals that are read; one that is not named is not.
-type HealthProfile struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"`
-	Self          bool                   `protobuf:"varint,2,opt,name=self,proto3" json:"self,omitempty"`
-	Outcomes      bool                   `protobuf:"varint,3,opt,name=outcomes,proto3" json:"outcomes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HealthProfile) Reset() {
-	*x = HealthProfile{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HealthProfile) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HealthProfile) ProtoMessage() {}
-
-func (x *HealthProfile) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
-func (*HealthProfile) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
-}
-
-func (x *HealthProfile) GetProbe() bool {
-	if x != nil {
-		return x.Probe
-	}
-	return false
-}
-
-func (x *HealthProfile) GetSelf() bool {
-	if x != nil {
-		return x.Self
-	}
-	return false
-}
-
-func (x *HealthProfile) GetOutcomes() bool {
-	if x != nil {
-		return x.Outcomes
-	}
-	return false
-}
-
-// HealthDependency is one that a workload reports on by name.
-type HealthDependency struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Authority is informational, weight (where empty) or unready.
-	Authority string `protobuf:"bytes,2,opt,name=authority,proto3" json:"authority,omitempty"`
-	// Shared by the service's instances; true where it is not said.
-	Shared        *bool `protobuf:"varint,3,opt,name=shared,proto3,oneof" json:"shared,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HealthDependency) Reset() {
-	*x = HealthDependency{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HealthDependency) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HealthDependency) ProtoMessage() {}
-
-func (x *HealthDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
-func (*HealthDependency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
-}
-
-func (x *HealthDependency) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *HealthDependency) GetAuthority() string {
-	if x != nil {
-		return x.Authority
-	}
-	return ""
-}
-
-func (x *HealthDependency) GetShared() bool {
-	if x != nil && x.Shared != nil {
-		return *x.Shared
-	}
-	return false
-}
-
 type ListEventsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -5060,7 +3567,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5072,7 +3579,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5085,7 +3592,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListEventsRequest) GetService() string {
@@ -5111,7 +3618,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5123,7 +3630,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5136,7 +3643,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -5160,7 +3667,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5172,7 +3679,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5185,7 +3692,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Event) GetAt() *timestamppb.Timestamp {
@@ -5245,7 +3752,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5257,7 +3764,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5270,7 +3777,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -5317,7 +3824,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5329,7 +3836,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5342,7 +3849,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -5363,7 +3870,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5375,7 +3882,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5388,7 +3895,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -5425,7 +3932,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +3944,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +3957,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -5506,7 +4013,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5518,7 +4025,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5531,7 +4038,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -5564,7 +4071,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +4083,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +4096,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -5608,7 +4115,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5620,7 +4127,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5633,7 +4140,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -5652,7 +4159,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5664,7 +4171,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5677,7 +4184,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -5700,7 +4207,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5712,7 +4219,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5725,7 +4232,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -5759,7 +4266,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +4278,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +4291,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -5809,7 +4316,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5821,7 +4328,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5834,7 +4341,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 type ListGatewaysResponse struct {
@@ -5846,7 +4353,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5858,7 +4365,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5871,7 +4378,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -5905,7 +4412,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5917,7 +4424,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5930,7 +4437,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{84}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -6033,7 +4540,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6045,7 +4552,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6058,7 +4565,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{85}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -6076,7 +4583,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6088,7 +4595,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6101,7 +4608,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{86}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 type RetireHostRequest struct {
@@ -6113,7 +4620,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[87]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6125,7 +4632,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[87]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6138,7 +4645,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{87}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -6156,7 +4663,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[88]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6168,7 +4675,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[88]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6181,7 +4688,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{88}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 type DrainHostRequest struct {
@@ -6193,7 +4700,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[89]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6205,7 +4712,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[89]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6218,7 +4725,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{89}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -6238,7 +4745,7 @@ type DrainHostResponse struct {
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[90]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6250,7 +4757,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[90]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +4770,7 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{90}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DrainHostResponse) GetDetail() string {
@@ -6282,7 +4789,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[91]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6294,7 +4801,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[91]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6307,7 +4814,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{91}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -6325,7 +4832,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[92]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6337,7 +4844,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[92]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6350,7 +4857,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{92}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 type ListHostsRequest struct {
@@ -6361,7 +4868,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[93]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6373,7 +4880,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[93]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6386,7 +4893,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{93}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 type ListHostsResponse struct {
@@ -6400,7 +4907,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[94]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6412,7 +4919,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[94]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6425,7 +4932,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{94}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -6464,7 +4971,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[95]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6476,7 +4983,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[95]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6489,7 +4996,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{95}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *HostStatus) GetName() string {
@@ -6555,242 +5062,6 @@ func (x *HostStatus) GetRefuses() string {
 	return ""
 }
 
-type ListProbersRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListProbersRequest) Reset() {
-	*x = ListProbersRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[96]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListProbersRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListProbersRequest) ProtoMessage() {}
-
-func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[96]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
-func (*ListProbersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{96}
-}
-
-type ListProbersResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Probers []*ProberStatus        `protobuf:"bytes,1,rep,name=probers,proto3" json:"probers,omitempty"`
-	// Observing is false while this control does not look, or has only just begun to.
-	Observing bool `protobuf:"varint,2,opt,name=observing,proto3" json:"observing,omitempty"`
-	// Unwatched instances are looked at by nobody: there is no room for them.
-	Unwatched     int32 `protobuf:"varint,3,opt,name=unwatched,proto3" json:"unwatched,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListProbersResponse) Reset() {
-	*x = ListProbersResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[97]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListProbersResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListProbersResponse) ProtoMessage() {}
-
-func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[97]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
-func (*ListProbersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{97}
-}
-
-func (x *ListProbersResponse) GetProbers() []*ProberStatus {
-	if x != nil {
-		return x.Probers
-	}
-	return nil
-}
-
-func (x *ListProbersResponse) GetObserving() bool {
-	if x != nil {
-		return x.Observing
-	}
-	return false
-}
-
-func (x *ListProbersResponse) GetUnwatched() int32 {
-	if x != nil {
-		return x.Unwatched
-	}
-	return 0
-}
-
-type ProberStatus struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Zone      string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	Connected bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Silent is how long nothing was heard of it.
-	Silent  *durationpb.Duration `protobuf:"bytes,4,opt,name=silent,proto3" json:"silent,omitempty"`
-	Targets int32                `protobuf:"varint,5,opt,name=targets,proto3" json:"targets,omitempty"`
-	// Borrowed of the targets are in a zone without a prober.
-	Borrowed int32 `protobuf:"varint,6,opt,name=borrowed,proto3" json:"borrowed,omitempty"`
-	// Assignment is the version of what it looks at.
-	Assignment uint64 `protobuf:"varint,7,opt,name=assignment,proto3" json:"assignment,omitempty"`
-	// Looked is how long ago its last look was taken in; absent where none was.
-	Looked *durationpb.Duration `protobuf:"bytes,8,opt,name=looked,proto3" json:"looked,omitempty"`
-	// Gone says that it was silent for so long that others look at its targets.
-	Gone         bool                   `protobuf:"varint,9,opt,name=gone,proto3" json:"gone,omitempty"`
-	Suspect      bool                   `protobuf:"varint,10,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	SuspectSince *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=suspect_since,json=suspectSince,proto3" json:"suspect_since,omitempty"`
-	// Why it is suspect.
-	Why           string `protobuf:"bytes,12,opt,name=why,proto3" json:"why,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ProberStatus) Reset() {
-	*x = ProberStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[98]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ProberStatus) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ProberStatus) ProtoMessage() {}
-
-func (x *ProberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[98]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
-func (*ProberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{98}
-}
-
-func (x *ProberStatus) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *ProberStatus) GetZone() string {
-	if x != nil {
-		return x.Zone
-	}
-	return ""
-}
-
-func (x *ProberStatus) GetConnected() bool {
-	if x != nil {
-		return x.Connected
-	}
-	return false
-}
-
-func (x *ProberStatus) GetSilent() *durationpb.Duration {
-	if x != nil {
-		return x.Silent
-	}
-	return nil
-}
-
-func (x *ProberStatus) GetTargets() int32 {
-	if x != nil {
-		return x.Targets
-	}
-	return 0
-}
-
-func (x *ProberStatus) GetBorrowed() int32 {
-	if x != nil {
-		return x.Borrowed
-	}
-	return 0
-}
-
-func (x *ProberStatus) GetAssignment() uint64 {
-	if x != nil {
-		return x.Assignment
-	}
-	return 0
-}
-
-func (x *ProberStatus) GetLooked() *durationpb.Duration {
-	if x != nil {
-		return x.Looked
-	}
-	return nil
-}
-
-func (x *ProberStatus) GetGone() bool {
-	if x != nil {
-		return x.Gone
-	}
-	return false
-}
-
-func (x *ProberStatus) GetSuspect() bool {
-	if x != nil {
-		return x.Suspect
-	}
-	return false
-}
-
-func (x *ProberStatus) GetSuspectSince() *timestamppb.Timestamp {
-	if x != nil {
-		return x.SuspectSince
-	}
-	return nil
-}
-
-func (x *ProberStatus) GetWhy() string {
-	if x != nil {
-		return x.Why
-	}
-	return ""
-}
-
 type GetInfoRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -6799,7 +5070,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[99]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6811,7 +5082,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[99]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6824,7 +5095,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{99}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 type GetInfoResponse struct {
@@ -6843,7 +5114,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[100]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6855,7 +5126,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[100]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6868,7 +5139,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{100}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -7237,148 +5508,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"<\n" +
 	"\x0eExplainSection\x12\x14\n" +
 	"\x05title\x18\x01 \x01(\tR\x05title\x12\x14\n" +
-	"\x05lines\x18\x02 \x03(\tR\x05lines\"0\n" +
-	"\x14ListInstancesRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xf1\x01\n" +
-	"\x15ListInstancesResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12;\n" +
-	"\tinstances\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceStandingR\tinstances\x12\x1c\n" +
-	"\tobserving\x18\x03 \x01(\bR\tobserving\x12/\n" +
-	"\x06guards\x18\x04 \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x122\n" +
-	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xea\x01\n" +
-	"\n" +
-	"GuardState\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x12\n" +
-	"\x04mode\x18\x03 \x01(\tR\x04mode\x12\x18\n" +
-	"\acounted\x18\x04 \x01(\x05R\acounted\x12\x0e\n" +
-	"\x02in\x18\x05 \x01(\x05R\x02in\x12\x16\n" +
-	"\x06served\x18\x06 \x01(\x05R\x06served\x12\x1a\n" +
-	"\bdecision\x18\a \x01(\tR\bdecision\x12\x0e\n" +
-	"\x02by\x18\b \x01(\tR\x02by\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xac\x03\n" +
-	"\x10InstanceStanding\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
-	"\x04slot\x18\x03 \x01(\tR\x04slot\x12\x12\n" +
-	"\x04host\x18\x04 \x01(\tR\x04host\x12\x12\n" +
-	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x18\n" +
-	"\aaddress\x18\x06 \x01(\tR\aaddress\x12\x18\n" +
-	"\averdict\x18\a \x01(\tR\averdict\x12\x12\n" +
-	"\x04rule\x18\b \x01(\tR\x04rule\x12\x16\n" +
-	"\x06weight\x18\t \x01(\x01R\x06weight\x120\n" +
-	"\x05since\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12 \n" +
-	"\vterminating\x18\v \x01(\bR\vterminating\x12\x18\n" +
-	"\achanges\x18\f \x01(\x05R\achanges\x127\n" +
-	"\n" +
-	"confidence\x18\r \x01(\v2\x17.fairlead.v1.ConfidenceR\n" +
-	"confidence\x12)\n" +
-	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\"k\n" +
-	"\n" +
-	"Confidence\x12\x14\n" +
-	"\x05heard\x18\x01 \x03(\tR\x05heard\x12\x1a\n" +
-	"\bdeclared\x18\x02 \x01(\x05R\bdeclared\x12+\n" +
-	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
-	"\x16ExplainInstanceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\xb1\x02\n" +
-	"\x17ExplainInstanceResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
-	"\binstance\x18\x02 \x01(\v2\x1d.fairlead.v1.InstanceStandingR\binstance\x12\x10\n" +
-	"\x03why\x18\x03 \x01(\tR\x03why\x12\x1a\n" +
-	"\bevidence\x18\x04 \x03(\tR\bevidence\x12\x12\n" +
-	"\x04next\x18\x05 \x01(\tR\x04next\x12\x12\n" +
-	"\x04view\x18\x06 \x01(\tR\x04view\x12:\n" +
-	"\fview_holders\x18\a \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12/\n" +
-	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\"d\n" +
-	"\x16ListTransitionsRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\x05R\x05limit\"\xa5\x01\n" +
-	"\x17ListTransitionsResponse\x129\n" +
-	"\vtransitions\x18\x01 \x03(\v2\x17.fairlead.v1.TransitionR\vtransitions\x125\n" +
-	"\bpolicies\x18\x02 \x03(\v2\x19.fairlead.v1.PolicyChangeR\bpolicies\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\tR\amissing\"x\n" +
-	"\fPolicyChange\x12*\n" +
-	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\x12\x12\n" +
-	"\x04what\x18\x03 \x01(\tR\x04what\x12\x18\n" +
-	"\achanges\x18\x04 \x03(\tR\achanges\"\x88\x02\n" +
-	"\n" +
-	"Transition\x12*\n" +
-	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\x12\x12\n" +
-	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\tR\x02to\x12\x12\n" +
-	"\x04rule\x18\x05 \x01(\tR\x04rule\x12\x16\n" +
-	"\x06weight\x18\x06 \x01(\x01R\x06weight\x12\x10\n" +
-	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
-	"\bevidence\x18\b \x03(\tR\bevidence\x12 \n" +
-	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x12\n" +
-	"\x04late\x18\n" +
-	" \x01(\bR\x04late\".\n" +
-	"\x12GetContractRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\x84\x01\n" +
-	"\x13GetContractResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
-	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\x12\x1a\n" +
-	"\bdeclared\x18\x03 \x01(\bR\bdeclared\"g\n" +
-	"\x12SetContractRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
-	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"N\n" +
-	"\x13SetContractResponse\x127\n" +
-	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xa4\a\n" +
-	"\x0eHealthContract\x124\n" +
-	"\aprofile\x18\x01 \x01(\v2\x1a.fairlead.v1.HealthProfileR\aprofile\x12*\n" +
-	"\x0eprobe_interval\x18\x02 \x01(\x05H\x00R\rprobeInterval\x88\x01\x01\x12 \n" +
-	"\thalf_life\x18\x03 \x01(\x05H\x01R\bhalfLife\x88\x01\x01\x12'\n" +
-	"\rout_by_probes\x18\x04 \x01(\x01H\x02R\voutByProbes\x88\x01\x01\x12+\n" +
-	"\x0fout_by_outcomes\x18\x05 \x01(\x01H\x03R\routByOutcomes\x88\x01\x01\x12\"\n" +
-	"\n" +
-	"degrade_at\x18\x06 \x01(\x01H\x04R\tdegradeAt\x88\x01\x01\x12\x13\n" +
-	"\x02in\x18\a \x01(\x01H\x05R\x02in\x88\x01\x01\x12\x19\n" +
-	"\x05worse\x18\b \x01(\x01H\x06R\x05worse\x88\x01\x01\x12&\n" +
-	"\freturn_after\x18\t \x01(\x05H\aR\vreturnAfter\x88\x01\x01\x12#\n" +
-	"\n" +
-	"sufficient\x18\n" +
-	" \x01(\rH\bR\n" +
-	"sufficient\x88\x01\x01\x12&\n" +
-	"\fsilent_after\x18\v \x01(\x05H\tR\vsilentAfter\x88\x01\x01\x12(\n" +
-	"\rsilence_fails\x18\f \x01(\bH\n" +
-	"R\fsilenceFails\x88\x01\x01\x12\x17\n" +
-	"\x04ramp\x18\r \x01(\x05H\vR\x04ramp\x88\x01\x01\x12A\n" +
-	"\fdependencies\x18\x0e \x03(\v2\x1d.fairlead.v1.HealthDependencyR\fdependencies\x12.\n" +
-	"\x05check\x18\x0f \x01(\v2\x18.fairlead.v1.HealthCheckR\x05check\x12+\n" +
-	"\x0fleast_by_probes\x18\x10 \x01(\x01H\fR\rleastByProbes\x88\x01\x01\x12/\n" +
-	"\x11least_by_outcomes\x18\x11 \x01(\x01H\rR\x0fleastByOutcomes\x88\x01\x01B\x11\n" +
-	"\x0f_probe_intervalB\f\n" +
-	"\n" +
-	"_half_lifeB\x10\n" +
-	"\x0e_out_by_probesB\x12\n" +
-	"\x10_out_by_outcomesB\r\n" +
-	"\v_degrade_atB\x05\n" +
-	"\x03_inB\b\n" +
-	"\x06_worseB\x0f\n" +
-	"\r_return_afterB\r\n" +
-	"\v_sufficientB\x0f\n" +
-	"\r_silent_afterB\x10\n" +
-	"\x0e_silence_failsB\a\n" +
-	"\x05_rampB\x12\n" +
-	"\x10_least_by_probesB\x14\n" +
-	"\x12_least_by_outcomes\"5\n" +
-	"\vHealthCheck\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\"U\n" +
-	"\rHealthProfile\x12\x14\n" +
-	"\x05probe\x18\x01 \x01(\bR\x05probe\x12\x12\n" +
-	"\x04self\x18\x02 \x01(\bR\x04self\x12\x1a\n" +
-	"\boutcomes\x18\x03 \x01(\bR\boutcomes\"l\n" +
-	"\x10HealthDependency\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tauthority\x18\x02 \x01(\tR\tauthority\x12\x1b\n" +
-	"\x06shared\x18\x03 \x01(\bH\x00R\x06shared\x88\x01\x01B\t\n" +
-	"\a_shared\"C\n" +
+	"\x05lines\x18\x02 \x03(\tR\x05lines\"C\n" +
 	"\x11ListEventsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x05R\x05limit\"@\n" +
@@ -7475,28 +5605,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06detail\x18\a \x01(\tR\x06detail\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\b \x01(\x03R\tfreeBytes\x12\x18\n" +
-	"\arefuses\x18\t \x01(\tR\arefuses\"\x14\n" +
-	"\x12ListProbersRequest\"\x86\x01\n" +
-	"\x13ListProbersResponse\x123\n" +
-	"\aprobers\x18\x01 \x03(\v2\x19.fairlead.v1.ProberStatusR\aprobers\x12\x1c\n" +
-	"\tobserving\x18\x02 \x01(\bR\tobserving\x12\x1c\n" +
-	"\tunwatched\x18\x03 \x01(\x05R\tunwatched\"\x91\x03\n" +
-	"\fProberStatus\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x1c\n" +
-	"\tconnected\x18\x03 \x01(\bR\tconnected\x121\n" +
-	"\x06silent\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x18\n" +
-	"\atargets\x18\x05 \x01(\x05R\atargets\x12\x1a\n" +
-	"\bborrowed\x18\x06 \x01(\x05R\bborrowed\x12\x1e\n" +
-	"\n" +
-	"assignment\x18\a \x01(\x04R\n" +
-	"assignment\x121\n" +
-	"\x06looked\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06looked\x12\x12\n" +
-	"\x04gone\x18\t \x01(\bR\x04gone\x12\x18\n" +
-	"\asuspect\x18\n" +
-	" \x01(\bR\asuspect\x12?\n" +
-	"\rsuspect_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fsuspectSince\x12\x10\n" +
-	"\x03why\x18\f \x01(\tR\x03why\"\x10\n" +
+	"\arefuses\x18\t \x01(\tR\arefuses\"\x10\n" +
 	"\x0eGetInfoRequest\"\xea\x01\n" +
 	"\x0fGetInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +
@@ -7513,7 +5622,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x16\n" +
 	"\x12HEALTH_STATE_READY\x10\x02\x12\x19\n" +
 	"\x15HEALTH_STATE_DEGRADED\x10\x03\x12\x15\n" +
-	"\x11HEALTH_STATE_DOWN\x10\x042\xc7\x11\n" +
+	"\x11HEALTH_STATE_DOWN\x10\x042\x8f\x0e\n" +
 	"\x11ServiceAPIService\x12A\n" +
 	"\x06Deploy\x12\x1a.fairlead.v1.DeployRequest\x1a\x1b.fairlead.v1.DeployResponse\x12^\n" +
 	"\x0fWatchDeployment\x12#.fairlead.v1.WatchDeploymentRequest\x1a$.fairlead.v1.WatchDeploymentResponse0\x01\x12M\n" +
@@ -7533,26 +5642,20 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\fPauseService\x12 .fairlead.v1.PauseServiceRequest\x1a!.fairlead.v1.PauseServiceResponse\x12V\n" +
 	"\rResumeService\x12!.fairlead.v1.ResumeServiceRequest\x1a\".fairlead.v1.ResumeServiceResponse\x12Y\n" +
 	"\x0eDeleteRevision\x12\".fairlead.v1.DeleteRevisionRequest\x1a#.fairlead.v1.DeleteRevisionResponse\x12Y\n" +
-	"\x0eExplainService\x12\".fairlead.v1.ExplainServiceRequest\x1a#.fairlead.v1.ExplainServiceResponse\x12V\n" +
-	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
-	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12\\\n" +
-	"\x0fListTransitions\x12#.fairlead.v1.ListTransitionsRequest\x1a$.fairlead.v1.ListTransitionsResponse\x12P\n" +
-	"\vGetContract\x12\x1f.fairlead.v1.GetContractRequest\x1a .fairlead.v1.GetContractResponse\x12P\n" +
-	"\vSetContract\x12\x1f.fairlead.v1.SetContractRequest\x1a .fairlead.v1.SetContractResponse\x12M\n" +
+	"\x0eExplainService\x12\".fairlead.v1.ExplainServiceRequest\x1a#.fairlead.v1.ExplainServiceResponse\x12M\n" +
 	"\n" +
 	"ListEvents\x12\x1e.fairlead.v1.ListEventsRequest\x1a\x1f.fairlead.v1.ListEventsResponse\x12O\n" +
 	"\n" +
 	"StreamLogs\x12\x1e.fairlead.v1.StreamLogsRequest\x1a\x1f.fairlead.v1.StreamLogsResponse0\x01\x12[\n" +
 	"\x0eUploadArtifact\x12\".fairlead.v1.UploadArtifactRequest\x1a#.fairlead.v1.UploadArtifactResponse(\x01\x12P\n" +
-	"\vHasArtifact\x12\x1f.fairlead.v1.HasArtifactRequest\x1a .fairlead.v1.HasArtifactResponse2\xe1\x05\n" +
+	"\vHasArtifact\x12\x1f.fairlead.v1.HasArtifactRequest\x1a .fairlead.v1.HasArtifactResponse2\x8f\x05\n" +
 	"\x0fAdminAPIService\x12P\n" +
 	"\vCreateToken\x12\x1f.fairlead.v1.CreateTokenRequest\x1a .fairlead.v1.CreateTokenResponse\x12S\n" +
 	"\fListGateways\x12 .fairlead.v1.ListGatewaysRequest\x1a!.fairlead.v1.ListGatewaysResponse\x12V\n" +
 	"\rRetireGateway\x12!.fairlead.v1.RetireGatewayRequest\x1a\".fairlead.v1.RetireGatewayResponse\x12J\n" +
 	"\tListHosts\x12\x1d.fairlead.v1.ListHostsRequest\x1a\x1e.fairlead.v1.ListHostsResponse\x12M\n" +
 	"\n" +
-	"RetireHost\x12\x1e.fairlead.v1.RetireHostRequest\x1a\x1f.fairlead.v1.RetireHostResponse\x12P\n" +
-	"\vListProbers\x12\x1f.fairlead.v1.ListProbersRequest\x1a .fairlead.v1.ListProbersResponse\x12J\n" +
+	"RetireHost\x12\x1e.fairlead.v1.RetireHostRequest\x1a\x1f.fairlead.v1.RetireHostResponse\x12J\n" +
 	"\tDrainHost\x12\x1d.fairlead.v1.DrainHostRequest\x1a\x1e.fairlead.v1.DrainHostResponse\x12P\n" +
 	"\vUndrainHost\x12\x1f.fairlead.v1.UndrainHostRequest\x1a .fairlead.v1.UndrainHostResponse\x12D\n" +
 	"\aGetInfo\x12\x1b.fairlead.v1.GetInfoRequest\x1a\x1c.fairlead.v1.GetInfoResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -7570,7 +5673,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*DeployRequest)(nil),           // 1: fairlead.v1.DeployRequest
@@ -7623,210 +5726,152 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*ExplainServiceRequest)(nil),   // 48: fairlead.v1.ExplainServiceRequest
 	(*ExplainServiceResponse)(nil),  // 49: fairlead.v1.ExplainServiceResponse
 	(*ExplainSection)(nil),          // 50: fairlead.v1.ExplainSection
-	(*ListInstancesRequest)(nil),    // 51: fairlead.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),   // 52: fairlead.v1.ListInstancesResponse
-	(*GuardState)(nil),              // 53: fairlead.v1.GuardState
-	(*InstanceStanding)(nil),        // 54: fairlead.v1.InstanceStanding
-	(*Confidence)(nil),              // 55: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),  // 56: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil), // 57: fairlead.v1.ExplainInstanceResponse
-	(*ListTransitionsRequest)(nil),  // 58: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil), // 59: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),            // 60: fairlead.v1.PolicyChange
-	(*Transition)(nil),              // 61: fairlead.v1.Transition
-	(*GetContractRequest)(nil),      // 62: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),     // 63: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),      // 64: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),     // 65: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),          // 66: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),             // 67: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),           // 68: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),        // 69: fairlead.v1.HealthDependency
-	(*ListEventsRequest)(nil),       // 70: fairlead.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),      // 71: fairlead.v1.ListEventsResponse
-	(*Event)(nil),                   // 72: fairlead.v1.Event
-	(*StreamLogsRequest)(nil),       // 73: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 74: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 75: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 76: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 77: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 78: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 79: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 80: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 81: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 82: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 83: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 84: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 85: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 86: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 87: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 88: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 89: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 90: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 91: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 92: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 93: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 94: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 95: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 96: fairlead.v1.HostStatus
-	(*ListProbersRequest)(nil),      // 97: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),     // 98: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),            // 99: fairlead.v1.ProberStatus
-	(*GetInfoRequest)(nil),          // 100: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 101: fairlead.v1.GetInfoResponse
-	nil,                             // 102: fairlead.v1.SetTrafficRequest.TagsEntry
-	(*Template)(nil),                // 103: fairlead.v1.Template
-	(*durationpb.Duration)(nil),     // 104: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 105: google.protobuf.Timestamp
+	(*ListEventsRequest)(nil),       // 51: fairlead.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),      // 52: fairlead.v1.ListEventsResponse
+	(*Event)(nil),                   // 53: fairlead.v1.Event
+	(*StreamLogsRequest)(nil),       // 54: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 55: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 56: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 57: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 58: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 59: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 60: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 61: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 62: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 63: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 64: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 65: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 66: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 67: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 68: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 69: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 70: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 71: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 72: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 73: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 74: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 75: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 76: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 77: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 78: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 79: fairlead.v1.GetInfoResponse
+	nil,                             // 80: fairlead.v1.SetTrafficRequest.TagsEntry
+	(*Template)(nil),                // 81: fairlead.v1.Template
+	(*durationpb.Duration)(nil),     // 82: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 83: google.protobuf.Timestamp
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	103, // 0: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
-	14,  // 1: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	5,   // 2: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	6,   // 3: fairlead.v1.WatchDeploymentResponse.ended:type_name -> fairlead.v1.DeploymentEnd
-	104, // 4: fairlead.v1.StepProgress.took:type_name -> google.protobuf.Duration
-	105, // 5: fairlead.v1.StepProgress.began:type_name -> google.protobuf.Timestamp
-	105, // 6: fairlead.v1.DeploymentEnd.retry_at:type_name -> google.protobuf.Timestamp
-	13,  // 7: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	13,  // 8: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	12,  // 9: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	0,   // 10: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	11,  // 11: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	103, // 12: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	14,  // 13: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	105, // 14: fairlead.v1.Service.at:type_name -> google.protobuf.Timestamp
-	19,  // 15: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficStatus
-	20,  // 16: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	23,  // 17: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	24,  // 18: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	25,  // 19: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	25,  // 20: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	14,  // 21: fairlead.v1.GetStatusResponse.wanted_traffic:type_name -> fairlead.v1.TrafficTarget
-	105, // 22: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	18,  // 23: fairlead.v1.GetStatusResponse.missing:type_name -> fairlead.v1.MissingCredits
-	17,  // 24: fairlead.v1.GetStatusResponse.view_holders:type_name -> fairlead.v1.ViewHolder
-	11,  // 25: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	104, // 26: fairlead.v1.ViewHolder.refused:type_name -> google.protobuf.Duration
-	22,  // 27: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	21,  // 28: fairlead.v1.RoutesStatus.unheard:type_name -> fairlead.v1.UnheardGateway
-	105, // 29: fairlead.v1.RoutesStatus.held_since:type_name -> google.protobuf.Timestamp
-	104, // 30: fairlead.v1.UnheardGateway.silent:type_name -> google.protobuf.Duration
-	105, // 31: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	105, // 32: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	23,  // 33: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	14,  // 34: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	102, // 35: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	50,  // 36: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	11,  // 37: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	54,  // 38: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
-	53,  // 39: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
-	11,  // 40: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	105, // 41: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
-	105, // 42: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
-	55,  // 43: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
-	104, // 44: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	54,  // 45: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
-	17,  // 46: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
-	53,  // 47: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
-	61,  // 48: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	60,  // 49: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	105, // 50: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	105, // 51: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	66,  // 52: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	66,  // 53: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	66,  // 54: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	68,  // 55: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	69,  // 56: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	67,  // 57: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	72,  // 58: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	105, // 59: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	75,  // 60: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	77,  // 61: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	104, // 62: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	105, // 63: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	85,  // 64: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	104, // 65: fairlead.v1.GatewayStatus.silent:type_name -> google.protobuf.Duration
-	96,  // 66: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	104, // 67: fairlead.v1.HostStatus.silent:type_name -> google.protobuf.Duration
-	99,  // 68: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	104, // 69: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
-	104, // 70: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
-	105, // 71: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	1,   // 72: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	3,   // 73: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	7,   // 74: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	9,   // 75: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	15,  // 76: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	26,  // 77: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	28,  // 78: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	30,  // 79: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	32,  // 80: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	34,  // 81: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	36,  // 82: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	38,  // 83: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	40,  // 84: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	42,  // 85: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	44,  // 86: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	46,  // 87: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	48,  // 88: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	51,  // 89: fairlead.v1.ServiceAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	56,  // 90: fairlead.v1.ServiceAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	58,  // 91: fairlead.v1.ServiceAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	62,  // 92: fairlead.v1.ServiceAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	64,  // 93: fairlead.v1.ServiceAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	70,  // 94: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	73,  // 95: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	76,  // 96: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	79,  // 97: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	81,  // 98: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	83,  // 99: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	86,  // 100: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	94,  // 101: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	88,  // 102: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	97,  // 103: fairlead.v1.AdminAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	90,  // 104: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	92,  // 105: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	100, // 106: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	2,   // 107: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	4,   // 108: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	8,   // 109: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	10,  // 110: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	16,  // 111: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	27,  // 112: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	29,  // 113: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	31,  // 114: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	33,  // 115: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	35,  // 116: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	37,  // 117: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	39,  // 118: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	41,  // 119: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	43,  // 120: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	45,  // 121: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	47,  // 122: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	49,  // 123: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	52,  // 124: fairlead.v1.ServiceAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	57,  // 125: fairlead.v1.ServiceAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	59,  // 126: fairlead.v1.ServiceAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	63,  // 127: fairlead.v1.ServiceAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	65,  // 128: fairlead.v1.ServiceAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	71,  // 129: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	74,  // 130: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	78,  // 131: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	80,  // 132: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	82,  // 133: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	84,  // 134: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	87,  // 135: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	95,  // 136: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	89,  // 137: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	98,  // 138: fairlead.v1.AdminAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	91,  // 139: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	93,  // 140: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	101, // 141: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	107, // [107:142] is the sub-list for method output_type
-	72,  // [72:107] is the sub-list for method input_type
-	72,  // [72:72] is the sub-list for extension type_name
-	72,  // [72:72] is the sub-list for extension extendee
-	0,   // [0:72] is the sub-list for field type_name
+	81, // 0: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	14, // 1: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	5,  // 2: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	6,  // 3: fairlead.v1.WatchDeploymentResponse.ended:type_name -> fairlead.v1.DeploymentEnd
+	82, // 4: fairlead.v1.StepProgress.took:type_name -> google.protobuf.Duration
+	83, // 5: fairlead.v1.StepProgress.began:type_name -> google.protobuf.Timestamp
+	83, // 6: fairlead.v1.DeploymentEnd.retry_at:type_name -> google.protobuf.Timestamp
+	13, // 7: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	13, // 8: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	12, // 9: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	0,  // 10: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	11, // 11: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	81, // 12: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	14, // 13: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	83, // 14: fairlead.v1.Service.at:type_name -> google.protobuf.Timestamp
+	19, // 15: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficStatus
+	20, // 16: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	23, // 17: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	24, // 18: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	25, // 19: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	25, // 20: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	14, // 21: fairlead.v1.GetStatusResponse.wanted_traffic:type_name -> fairlead.v1.TrafficTarget
+	83, // 22: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	18, // 23: fairlead.v1.GetStatusResponse.missing:type_name -> fairlead.v1.MissingCredits
+	17, // 24: fairlead.v1.GetStatusResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	11, // 25: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	82, // 26: fairlead.v1.ViewHolder.refused:type_name -> google.protobuf.Duration
+	22, // 27: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	21, // 28: fairlead.v1.RoutesStatus.unheard:type_name -> fairlead.v1.UnheardGateway
+	83, // 29: fairlead.v1.RoutesStatus.held_since:type_name -> google.protobuf.Timestamp
+	82, // 30: fairlead.v1.UnheardGateway.silent:type_name -> google.protobuf.Duration
+	83, // 31: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	83, // 32: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	23, // 33: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	14, // 34: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	80, // 35: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	50, // 36: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	11, // 37: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	53, // 38: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	83, // 39: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	56, // 40: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	58, // 41: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	82, // 42: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	83, // 43: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	66, // 44: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	82, // 45: fairlead.v1.GatewayStatus.silent:type_name -> google.protobuf.Duration
+	77, // 46: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	82, // 47: fairlead.v1.HostStatus.silent:type_name -> google.protobuf.Duration
+	1,  // 48: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	3,  // 49: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	7,  // 50: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	9,  // 51: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	15, // 52: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	26, // 53: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	28, // 54: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	30, // 55: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	32, // 56: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	34, // 57: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	36, // 58: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	38, // 59: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	40, // 60: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	42, // 61: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	44, // 62: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	46, // 63: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	48, // 64: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	51, // 65: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	54, // 66: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	57, // 67: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	60, // 68: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	62, // 69: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	64, // 70: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	67, // 71: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	75, // 72: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	69, // 73: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	71, // 74: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	73, // 75: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	78, // 76: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	2,  // 77: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	4,  // 78: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	8,  // 79: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	10, // 80: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	16, // 81: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	27, // 82: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	29, // 83: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	31, // 84: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	33, // 85: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	35, // 86: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	37, // 87: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	39, // 88: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	41, // 89: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	43, // 90: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	45, // 91: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	47, // 92: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	49, // 93: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	52, // 94: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	55, // 95: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	59, // 96: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	61, // 97: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	63, // 98: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	65, // 99: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	68, // 100: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	76, // 101: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	70, // 102: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	72, // 103: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	74, // 104: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	79, // 105: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	77, // [77:106] is the sub-list for method output_type
+	48, // [48:77] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -7835,9 +5880,7 @@ func file_fairlead_v1_operator_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
-	file_fairlead_v1_operator_proto_msgTypes[65].OneofWrappers = []any{}
-	file_fairlead_v1_operator_proto_msgTypes[68].OneofWrappers = []any{}
-	file_fairlead_v1_operator_proto_msgTypes[75].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[56].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -7847,7 +5890,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   102,
+			NumMessages:   80,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -87,7 +87,7 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 			}},
 		}
 		w.seeing(b)
-		r, err := w.services.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
+		r, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -101,7 +101,7 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 		if g := r.Msg.GetGuards(); len(g) != 1 || g[0].GetMode() != "hold" || g[0].GetServed() != 3 || g[0].GetIn() != 1 || g[0].GetDecision() != "" || g[0].GetSince().AsTime().Unix() != 9 {
 			t.Errorf("guards are %v", g)
 		}
-		if _, err := w.services.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "nobody"})); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
+		if _, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "nobody"})); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
 			t.Errorf("of a service that is not there: %v", err)
 		}
 	})
@@ -120,7 +120,7 @@ func TestConfidenceIsHowManyKindsOfWitnessAreHeardAndHowFreshTheirWordIs(t *test
 			all = append(all, s)
 		}
 		w.seeing(&believed{observing: true, standings: all})
-		r, err := w.services.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
+		r, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -143,7 +143,7 @@ func TestThatAProfileDoesNotFitIsInTheExplanationOfTheServiceAndOfItsInstances(t
 		s.Findings = []string{"the profile names probes"}
 		w.seeing(&believed{observing: true, standings: []engine.Standing{s}, misfits: []engine.Misfit{{Class: "probes", Text: "the profile names probes"}}})
 		w.explains("hello", "to do: the profile names probes")
-		r, err := w.services.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
+		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
 			t.Errorf("of the instance: %v, %v", r, err)
 		}
@@ -155,7 +155,7 @@ func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *t
 		b := &believed{standings: []engine.Standing{standingOf("i1", view.Ineligible, eligibility.FailingCallers, 0)}}
 		w.seeing(b)
 		explain := func(id string) (*fairleadv1.ExplainInstanceResponse, error) {
-			r, err := w.services.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: id}))
+			r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: id}))
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
@@ -210,7 +210,7 @@ func TestProbersAreListedWithTheirSilenceTheirTargetsAndWhyTheyAreDoubted(t *tes
 			{Name: "p2", Zone: "b", Silent: time.Hour, Gone: true},
 		}}
 		w.seeing(b)
-		r, err := w.admin.ListProbers(w.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
+		r, err := w.discovery.ListProbers(w.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
 		if err != nil {
 			t.Fatal(err)
 		}

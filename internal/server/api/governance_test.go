@@ -46,7 +46,7 @@ func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryName
 		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
 			t.Errorf("the record is %+v, %v", p, err)
 		}
-		resp, err := w.services.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
+		resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -97,7 +97,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				listed, err := w.services.ListInstances(w.ctx,
+				listed, err := w.discovery.ListInstances(w.ctx,
 					connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
 				if err != nil {
 					t.Fatal(err)

@@ -21,15 +21,15 @@ func TestAChangeOfTheContractIsInTheHistoryWithWhatItChanged(t *testing.T) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
 		ramp, half := int32(120), int32(4)
 		for _, c := range []*fairleadv1.HealthContract{{Ramp: &ramp}, {Ramp: &ramp, HalfLife: &half}} {
-			if _, err := w.services.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "hello", Contract: c})); err != nil {
+			if _, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "hello", Contract: c})); err != nil {
 				t.Fatal(err)
 			}
 		}
 		refused := int32(1)
-		if _, err := w.services.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "hello", Contract: &fairleadv1.HealthContract{Ramp: &refused}})); err == nil {
+		if _, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "hello", Contract: &fairleadv1.HealthContract{Ramp: &refused}})); err == nil {
 			t.Error("a dangerous contract is taken")
 		}
-		resp, err := w.services.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
+		resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 			t.Fatal(err)
 		}
 		list := func(limit int32, instance string) (names string, missing string) {
-			resp, err := w.services.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello", Instance: instance, Limit: limit}))
+			resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello", Instance: instance, Limit: limit}))
 			if err != nil {
 				t.Fatal(err)
 			}

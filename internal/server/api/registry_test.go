@@ -161,7 +161,7 @@ func TestAContractThatDemandsWhatAThirdPartyCannotSupplyIsRefused(t *testing.T) 
 		w.put(engine.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "a.example:443"}}})
 		w.api.Discovery = one{}
 		set := func(c *fairleadv1.HealthContract) error {
-			_, err := w.services.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
+			_, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
 			return errcode.FromConnect(err)
 		}
 		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "outcomes are all") {

@@ -48,14 +48,15 @@ func sqliteStore(t *testing.T) store.Store {
 
 // world is an API behind a real server, with a world that the test sets.
 type world struct {
-	t        *testing.T
-	ctx      context.Context
-	st       store.Store
-	api      *API
-	url      string
-	services fairleadv1connect.ServiceAPIServiceClient
-	admin    fairleadv1connect.AdminAPIServiceClient
-	bucket   *blobs
+	t         *testing.T
+	ctx       context.Context
+	st        store.Store
+	api       *API
+	url       string
+	services  fairleadv1connect.ServiceAPIServiceClient
+	admin     fairleadv1connect.AdminAPIServiceClient
+	discovery fairleadv1connect.DiscoveryAPIServiceClient
+	bucket    *blobs
 
 	mu       sync.Mutex
 	hosts    []workload.HostState
@@ -92,6 +93,7 @@ func newWorld(t *testing.T, st store.Store) *world {
 	w.ctx, w.url = ctx, srv.URL
 	w.services = fairleadv1connect.NewServiceAPIServiceClient(srv.Client(), srv.URL)
 	w.admin = fairleadv1connect.NewAdminAPIServiceClient(srv.Client(), srv.URL)
+	w.discovery = fairleadv1connect.NewDiscoveryAPIServiceClient(srv.Client(), srv.URL)
 	return w
 }
 

@@ -33,6 +33,24 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
+	// DiscoveryAPIServiceListInstancesProcedure is the fully-qualified name of the
+	// DiscoveryAPIService's ListInstances RPC.
+	DiscoveryAPIServiceListInstancesProcedure = "/fairlead.v1.DiscoveryAPIService/ListInstances"
+	// DiscoveryAPIServiceExplainInstanceProcedure is the fully-qualified name of the
+	// DiscoveryAPIService's ExplainInstance RPC.
+	DiscoveryAPIServiceExplainInstanceProcedure = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
+	// DiscoveryAPIServiceListTransitionsProcedure is the fully-qualified name of the
+	// DiscoveryAPIService's ListTransitions RPC.
+	DiscoveryAPIServiceListTransitionsProcedure = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
+	// DiscoveryAPIServiceGetContractProcedure is the fully-qualified name of the DiscoveryAPIService's
+	// GetContract RPC.
+	DiscoveryAPIServiceGetContractProcedure = "/fairlead.v1.DiscoveryAPIService/GetContract"
+	// DiscoveryAPIServiceSetContractProcedure is the fully-qualified name of the DiscoveryAPIService's
+	// SetContract RPC.
+	DiscoveryAPIServiceSetContractProcedure = "/fairlead.v1.DiscoveryAPIService/SetContract"
+	// DiscoveryAPIServiceListProbersProcedure is the fully-qualified name of the DiscoveryAPIService's
+	// ListProbers RPC.
+	DiscoveryAPIServiceListProbersProcedure = "/fairlead.v1.DiscoveryAPIService/ListProbers"
 	// DiscoveryAPIServiceListFlapsProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// ListFlaps RPC.
 	DiscoveryAPIServiceListFlapsProcedure = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
@@ -82,6 +100,20 @@ const (
 
 // DiscoveryAPIServiceClient is a client for the fairlead.v1.DiscoveryAPIService service.
 type DiscoveryAPIServiceClient interface {
+	// ListInstances says what is believed of each instance, and since when.
+	ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error)
+	// ExplainInstance says why: what each class of evidence says, the rule that
+	// decided, and what would change it.
+	ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error)
+	// ListTransitions is the history of verdicts, oldest first.
+	ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error)
+	// GetContract is the contract in force, and whether it was declared.
+	GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error)
+	// SetContract declares a health contract; what is left out is as in the
+	// default. A dangerous one is refused with the reason.
+	SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error)
+	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error)
 	// ListFlaps says who came and went too often, with the changes that earned it.
 	ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error)
 	// DiffRuntime compares, row by row, what the authorities say exists with the
@@ -133,6 +165,42 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 	baseURL = strings.TrimRight(baseURL, "/")
 	discoveryAPIServiceMethods := v1.File_fairlead_v1_discovery_proto.Services().ByName("DiscoveryAPIService").Methods()
 	return &discoveryAPIServiceClient{
+		listInstances: connect.NewClient[v1.ListInstancesRequest, v1.ListInstancesResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceListInstancesProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListInstances")),
+			connect.WithClientOptions(opts...),
+		),
+		explainInstance: connect.NewClient[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceExplainInstanceProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("ExplainInstance")),
+			connect.WithClientOptions(opts...),
+		),
+		listTransitions: connect.NewClient[v1.ListTransitionsRequest, v1.ListTransitionsResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceListTransitionsProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListTransitions")),
+			connect.WithClientOptions(opts...),
+		),
+		getContract: connect.NewClient[v1.GetContractRequest, v1.GetContractResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceGetContractProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("GetContract")),
+			connect.WithClientOptions(opts...),
+		),
+		setContract: connect.NewClient[v1.SetContractRequest, v1.SetContractResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceSetContractProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetContract")),
+			connect.WithClientOptions(opts...),
+		),
+		listProbers: connect.NewClient[v1.ListProbersRequest, v1.ListProbersResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceListProbersProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListProbers")),
+			connect.WithClientOptions(opts...),
+		),
 		listFlaps: connect.NewClient[v1.ListFlapsRequest, v1.ListFlapsResponse](
 			httpClient,
 			baseURL+DiscoveryAPIServiceListFlapsProcedure,
@@ -228,6 +296,12 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 
 // discoveryAPIServiceClient implements DiscoveryAPIServiceClient.
 type discoveryAPIServiceClient struct {
+	listInstances   *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
+	explainInstance *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
+	listTransitions *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
+	getContract     *connect.Client[v1.GetContractRequest, v1.GetContractResponse]
+	setContract     *connect.Client[v1.SetContractRequest, v1.SetContractResponse]
+	listProbers     *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
 	listFlaps       *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
 	diffRuntime     *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
 	testContract    *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
@@ -243,6 +317,36 @@ type discoveryAPIServiceClient struct {
 	startDrill      *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
 	getDrill        *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
 	endDrill        *connect.Client[v1.EndDrillRequest, v1.EndDrillResponse]
+}
+
+// ListInstances calls fairlead.v1.DiscoveryAPIService.ListInstances.
+func (c *discoveryAPIServiceClient) ListInstances(ctx context.Context, req *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error) {
+	return c.listInstances.CallUnary(ctx, req)
+}
+
+// ExplainInstance calls fairlead.v1.DiscoveryAPIService.ExplainInstance.
+func (c *discoveryAPIServiceClient) ExplainInstance(ctx context.Context, req *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error) {
+	return c.explainInstance.CallUnary(ctx, req)
+}
+
+// ListTransitions calls fairlead.v1.DiscoveryAPIService.ListTransitions.
+func (c *discoveryAPIServiceClient) ListTransitions(ctx context.Context, req *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error) {
+	return c.listTransitions.CallUnary(ctx, req)
+}
+
+// GetContract calls fairlead.v1.DiscoveryAPIService.GetContract.
+func (c *discoveryAPIServiceClient) GetContract(ctx context.Context, req *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error) {
+	return c.getContract.CallUnary(ctx, req)
+}
+
+// SetContract calls fairlead.v1.DiscoveryAPIService.SetContract.
+func (c *discoveryAPIServiceClient) SetContract(ctx context.Context, req *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error) {
+	return c.setContract.CallUnary(ctx, req)
+}
+
+// ListProbers calls fairlead.v1.DiscoveryAPIService.ListProbers.
+func (c *discoveryAPIServiceClient) ListProbers(ctx context.Context, req *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error) {
+	return c.listProbers.CallUnary(ctx, req)
 }
 
 // ListFlaps calls fairlead.v1.DiscoveryAPIService.ListFlaps.
@@ -322,6 +426,20 @@ func (c *discoveryAPIServiceClient) EndDrill(ctx context.Context, req *connect.R
 
 // DiscoveryAPIServiceHandler is an implementation of the fairlead.v1.DiscoveryAPIService service.
 type DiscoveryAPIServiceHandler interface {
+	// ListInstances says what is believed of each instance, and since when.
+	ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error)
+	// ExplainInstance says why: what each class of evidence says, the rule that
+	// decided, and what would change it.
+	ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error)
+	// ListTransitions is the history of verdicts, oldest first.
+	ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error)
+	// GetContract is the contract in force, and whether it was declared.
+	GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error)
+	// SetContract declares a health contract; what is left out is as in the
+	// default. A dangerous one is refused with the reason.
+	SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error)
+	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error)
 	// ListFlaps says who came and went too often, with the changes that earned it.
 	ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error)
 	// DiffRuntime compares, row by row, what the authorities say exists with the
@@ -369,6 +487,42 @@ type DiscoveryAPIServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	discoveryAPIServiceMethods := v1.File_fairlead_v1_discovery_proto.Services().ByName("DiscoveryAPIService").Methods()
+	discoveryAPIServiceListInstancesHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceListInstancesProcedure,
+		svc.ListInstances,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListInstances")),
+		connect.WithHandlerOptions(opts...),
+	)
+	discoveryAPIServiceExplainInstanceHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceExplainInstanceProcedure,
+		svc.ExplainInstance,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("ExplainInstance")),
+		connect.WithHandlerOptions(opts...),
+	)
+	discoveryAPIServiceListTransitionsHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceListTransitionsProcedure,
+		svc.ListTransitions,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListTransitions")),
+		connect.WithHandlerOptions(opts...),
+	)
+	discoveryAPIServiceGetContractHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceGetContractProcedure,
+		svc.GetContract,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetContract")),
+		connect.WithHandlerOptions(opts...),
+	)
+	discoveryAPIServiceSetContractHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceSetContractProcedure,
+		svc.SetContract,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetContract")),
+		connect.WithHandlerOptions(opts...),
+	)
+	discoveryAPIServiceListProbersHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceListProbersProcedure,
+		svc.ListProbers,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListProbers")),
+		connect.WithHandlerOptions(opts...),
+	)
 	discoveryAPIServiceListFlapsHandler := connect.NewUnaryHandler(
 		DiscoveryAPIServiceListFlapsProcedure,
 		svc.ListFlaps,
@@ -461,6 +615,18 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 	)
 	return "/fairlead.v1.DiscoveryAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
+		case DiscoveryAPIServiceListInstancesProcedure:
+			discoveryAPIServiceListInstancesHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceExplainInstanceProcedure:
+			discoveryAPIServiceExplainInstanceHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceListTransitionsProcedure:
+			discoveryAPIServiceListTransitionsHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceGetContractProcedure:
+			discoveryAPIServiceGetContractHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceSetContractProcedure:
+			discoveryAPIServiceSetContractHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceListProbersProcedure:
+			discoveryAPIServiceListProbersHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListFlapsProcedure:
 			discoveryAPIServiceListFlapsHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceDiffRuntimeProcedure:
@@ -499,6 +665,30 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 
 // UnimplementedDiscoveryAPIServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedDiscoveryAPIServiceHandler struct{}
+
+func (UnimplementedDiscoveryAPIServiceHandler) ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListInstances is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ExplainInstance is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListTransitions is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetContract is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetContract is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListProbers is not implemented"))
+}
 
 func (UnimplementedDiscoveryAPIServiceHandler) ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListFlaps is not implemented"))
