@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strconv"
 
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -31,8 +32,8 @@ func (cmd *agentCmd) Run(c *call) error {
 	if err != nil {
 		return err
 	}
-	return started(c.env.Roles.Agent(c.ctx, AgentOptions{
-		Process: c.process(cmd.logFlags), Joining: Joining{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile},
+	return started(c.env.Roles.Agent(c.ctx, options.Agent{
+		Process: c.process(cmd.logFlags), Joining: options.Joining{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile},
 		Identity: cmd.Identity, Socket: orDefault(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
 		Workloads: workloads, Tokens: cmd.Tokens,
 	}))

@@ -18,6 +18,7 @@ import (
 	"github.com/alecthomas/kong"
 	"golang.org/x/term"
 
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -147,24 +148,13 @@ func Run(ctx context.Context, env Env) int {
 		return ExitRefused
 	}
 	if opts.Data == "" {
-		opts.Data = DefaultData(env.Getenv, os.Geteuid())
+		opts.Data = options.DefaultData(env.Getenv, os.Geteuid())
 	}
 	if opts.Data, err = filepath.Abs(opts.Data); err != nil { // it is printed for other terminals, and kept on disk
 		return say(env, fmt.Errorf("cannot find the data folder: %w", err))
 	}
 	c := &call{ctx: ctx, env: env, opts: &opts, out: newPrinter(env, opts.Output)}
 	return say(env, kctx.Run(c))
-}
-
-// DefaultData is the data folder where none is named.
-func DefaultData(getenv func(string) string, uid int) string {
-	if uid == 0 {
-		return "/var/lib/fairlead"
-	}
-	if dir := getenv("XDG_DATA_HOME"); filepath.IsAbs(dir) {
-		return filepath.Join(dir, "fairlead")
-	}
-	return filepath.Join(getenv("HOME"), ".local", "share", "fairlead")
 }
 
 // say tells an error and what to do about it, and returns the exit code.

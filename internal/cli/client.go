@@ -14,17 +14,15 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 )
 
 const (
-	// SocketName is the API's socket within the data folder.
-	SocketName = "api.sock"
 	// DefaultAPI is where the API is dialled when the socket is dead.
 	DefaultAPI = "127.0.0.1:7700"
-	// maxSocketPath is what the kernel takes, in bytes.
-	maxSocketPath = 107
 	// dialWait is how long the API may take to take a connection.
 	dialWait = 10 * time.Second
 	// answerWait is how long an answer may take before it is said what is waited for.
@@ -51,7 +49,7 @@ func (c *call) dial() (*client, error) {
 		}
 		return c.overTLS(api)
 	}
-	cl, err := c.overSocket(filepath.Join(c.opts.Data, SocketName))
+	cl, err := c.overSocket(filepath.Join(c.opts.Data, options.SocketName))
 	if err == nil {
 		return cl, nil
 	}
@@ -73,7 +71,7 @@ func socketPath(api string) (string, bool) {
 }
 
 func (c *call) overSocket(path string) (*client, error) {
-	dial := func(ctx context.Context) (net.Conn, error) { return DialSocket(ctx, path) }
+	dial := func(ctx context.Context) (net.Conn, error) { return unixsocket.Dial(ctx, path) }
 	probe, err := dial(c.ctx)
 	if err != nil {
 		return nil, &unreachableError{fmt.Errorf("cannot reach the API: %w", err)}
@@ -133,16 +131,6 @@ func (p *patient) RoundTrip(r *http.Request) (*http.Response, error) {
 		defer time.AfterFunc(p.after, p.tell).Stop()
 	}
 	return p.next.RoundTrip(r)
-}
-
-// DialSocket dials a UNIX socket, by a short way where its path is too long.
-func DialSocket(ctx context.Context, path string) (net.Conn, error) {
-	short, release, err := ShortSocketPath(path)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	return (&net.Dialer{}).DialContext(ctx, "unix", short)
 }
 
 // unreachableError says that no API answered.

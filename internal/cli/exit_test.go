@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
 // run runs one command line.
@@ -315,10 +317,10 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 // upRoles keeps what `up` was asked for.
 type upRoles struct {
 	noRoles
-	asked *UpOptions
+	asked *options.Up
 }
 
-func (r upRoles) Up(_ context.Context, o UpOptions) error {
+func (r upRoles) Up(_ context.Context, o options.Up) error {
 	*r.asked = o
 	return nil
 }
@@ -329,7 +331,7 @@ func TestADataFolderIsTheSameFromEveryFolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var asked UpOptions
+	var asked options.Up
 	env := Env{Args: []string{"--data", "rel/data", "up"}, Stdout: io.Discard, Stderr: io.Discard, Getenv: func(string) string { return "" }, Roles: upRoles{asked: &asked}}
 	if code := Run(context.Background(), env); code != ExitDone || asked.Data != filepath.Join(here, "rel/data") {
 		t.Errorf("code %d, the data folder is %q, not an absolute path", code, asked.Data)

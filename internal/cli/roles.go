@@ -3,128 +3,22 @@ package cli
 import (
 	"context"
 	"errors"
-	"io"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Roles runs what is a long-running part and no client of the API. Each call
 // returns when its context or the role ends; an error is told to the user.
 type Roles interface {
-	Up(ctx context.Context, o UpOptions) error
-	Control(ctx context.Context, o ControlOptions) error
-	Gateway(ctx context.Context, o GatewayOptions) error
-	Host(ctx context.Context, o HostOptions) error
-	Prober(ctx context.Context, o ProberOptions) error
-	Agent(ctx context.Context, o AgentOptions) error
-	Relay(ctx context.Context, o RelayOptions) error
-}
-
-// Process is what every role has.
-type Process struct {
-	Data           string // folder
-	Stdout, Stderr io.Writer
-	Version        string
-	LogLevel       string // debug, info, warn or error
-	LogFormat      string // text or json
-	Pprof          bool   // profiles on the ops port also where others than this machine reach it
-}
-
-// Plane is where the control plane keeps what it keeps, and what it asks for.
-// Empty fields of the first are folders of the data folder.
-type Plane struct {
-	Store     string // a PostgreSQL URL; empty is the embedded store
-	Authority string // folder
-	Bucket    string // folder
-	// Advertise is where others reach the API; empty is where it listens.
-	Advertise string
-	// NewAuthority leads under this authority though the store knows another.
-	NewAuthority bool
-	// ReadyDwell is how long an instance must be live without a break to be
-	// ready; zero means 3 s.
-	ReadyDwell time.Duration
-	// MaxArtifacts is how many bytes of artifacts are stored before those that
-	// nothing names are collected early; zero means without a bound.
-	MaxArtifacts int64
-	// ReconnectFloor is the minimum number of subscribers admitted per 10 s; zero means 500.
-	ReconnectFloor int
-}
-
-// UpOptions of `fairlead up`. A port of 0 picks one.
-type UpOptions struct {
-	Process
-	Plane
-	API, Ops, Gateway, Poll string
-	Zones                   []string // one host in each; none means one host
-	KeepInstances           bool
-	Drain                   time.Duration // of the gateway's requests; zero means 30 s
-	BodyTimeout             time.Duration // of the gateway's requests; zero means 20 s
-}
-
-// ControlOptions of `fairlead control`.
-type ControlOptions struct {
-	Process
-	Plane
-	API, Ops string
-}
-
-// Joining is what a role of a fleet has to reach control.
-type Joining struct {
-	Name      string
-	Control   []string
-	Token     string
-	TokenFile string // read again at each attempt
-}
-
-// GatewayOptions of `fairlead gateway`.
-type GatewayOptions struct {
-	Process
-	Joining
-	Listen, Poll, Ops string
-	Zone              string // empty prefers none
-	Drain             time.Duration
-	BodyTimeout       time.Duration // zero means 20 s
-}
-
-// HostOptions of `fairlead host`.
-type HostOptions struct {
-	Process
-	Joining
-	Zone, Ops, Advertise string
-	KeepInstances        bool
-	// Leave is how long at most other hosts are given to take what runs.
-	Leave time.Duration
-}
-
-// ProberOptions of `fairlead prober`.
-type ProberOptions struct {
-	Process
-	Joining
-	Zone, Ops string
-}
-
-// AgentOptions of `fairlead agent`.
-type AgentOptions struct {
-	Process
-	Joining
-	// Identity is a folder, of one that needs no token.
-	Identity string
-	// Socket and Listen are where it is asked; the port only where there are tokens.
-	Socket, Listen, Ops string
-	Zone                string
-	// Workloads by the user of their process; nil takes every local user.
-	Workloads map[uint32]string // :: user id → workload
-	// Tokens is a file with lines of WORKLOAD TOKEN; empty has none.
-	Tokens string
-}
-
-// RelayOptions of `fairlead relay`.
-type RelayOptions struct {
-	Process
-	Joining
-	Listen, Advertise, Ops string
-	Drain                  time.Duration // how long at most the end waits until subscribers are elsewhere
+	Up(ctx context.Context, o options.Up) error
+	Control(ctx context.Context, o options.Control) error
+	Gateway(ctx context.Context, o options.Gateway) error
+	Host(ctx context.Context, o options.Host) error
+	Prober(ctx context.Context, o options.Prober) error
+	Agent(ctx context.Context, o options.Agent) error
+	Relay(ctx context.Context, o options.Relay) error
 }
 
 type logFlags struct {
@@ -133,8 +27,8 @@ type logFlags struct {
 	Pprof     bool   `name:"pprof" help:"Serve /debug/pprof/ on the ops port though others than this machine reach it."`
 }
 
-func (c *call) process(l logFlags) Process {
-	return Process{Data: c.opts.Data, Stdout: c.env.Stdout, Stderr: c.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof}
+func (c *call) process(l logFlags) options.Process {
+	return options.Process{Data: c.opts.Data, Stdout: c.env.Stdout, Stderr: c.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof}
 }
 
 func orDefault(s, otherwise string) string {
@@ -209,8 +103,8 @@ type upCmd struct {
 }
 
 func (cmd *upCmd) Run(c *call) error {
-	return started(c.env.Roles.Up(c.ctx, UpOptions{
-		Process: c.process(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), Plane: Plane{Store: cmd.Store, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, Poll: cmd.Poll,
+	return started(c.env.Roles.Up(c.ctx, options.Up{
+		Process: c.process(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), Plane: options.Plane{Store: cmd.Store, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, Poll: cmd.Poll,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -229,9 +123,9 @@ type controlCmd struct {
 }
 
 func (cmd *controlCmd) Run(c *call) error {
-	return started(c.env.Roles.Control(c.ctx, ControlOptions{
+	return started(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.process(cmd.logFlags), API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		Plane: Plane{Store: cmd.Store, Authority: cmd.Authority, Bucket: cmd.Bucket, Advertise: cmd.Advertise, NewAuthority: cmd.NewAuthority, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		Plane: options.Plane{Store: cmd.Store, Authority: cmd.Authority, Bucket: cmd.Bucket, Advertise: cmd.Advertise, NewAuthority: cmd.NewAuthority, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 
@@ -242,8 +136,8 @@ type joinFlags struct {
 	TokenFile string   `name:"token-file" placeholder:"FILE" help:"File that holds the token; read again at each attempt."`
 }
 
-func (j joinFlags) joining() Joining {
-	return Joining(j)
+func (j joinFlags) joining() options.Joining {
+	return options.Joining(j)
 }
 
 type gatewayCmd struct {
@@ -258,7 +152,7 @@ type gatewayCmd struct {
 }
 
 func (cmd *gatewayCmd) Run(c *call) error {
-	return c.env.Roles.Gateway(c.ctx, GatewayOptions{
+	return c.env.Roles.Gateway(c.ctx, options.Gateway{
 		Process: c.process(cmd.logFlags), Joining: cmd.joining(), Listen: cmd.Listen, Poll: cmd.Poll, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	})
 }
@@ -274,7 +168,7 @@ type hostCmd struct {
 }
 
 func (cmd *hostCmd) Run(c *call) error {
-	return c.env.Roles.Host(c.ctx, HostOptions{
+	return c.env.Roles.Host(c.ctx, options.Host{
 		Process: c.process(cmd.logFlags), Joining: cmd.joining(), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, Leave: cmd.DrainTimeout,
 	})
 }
@@ -287,7 +181,7 @@ type proberCmd struct {
 }
 
 func (cmd *proberCmd) Run(c *call) error {
-	return c.env.Roles.Prober(c.ctx, ProberOptions{Process: c.process(cmd.logFlags), Joining: cmd.joining(), Zone: cmd.Zone, Ops: cmd.Ops})
+	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.process(cmd.logFlags), Joining: cmd.joining(), Zone: cmd.Zone, Ops: cmd.Ops})
 }
 
 type relayCmd struct {
@@ -300,7 +194,7 @@ type relayCmd struct {
 }
 
 func (cmd *relayCmd) Run(c *call) error {
-	return c.env.Roles.Relay(c.ctx, RelayOptions{
+	return c.env.Roles.Relay(c.ctx, options.Relay{
 		Process: c.process(cmd.logFlags), Joining: cmd.joining(), Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
 	})
 }

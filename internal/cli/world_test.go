@@ -23,6 +23,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	surface "github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -59,13 +60,13 @@ type noRoles struct{}
 
 var errNoRoles = errors.New("no role runs in this test")
 
-func (noRoles) Up(context.Context, UpOptions) error           { return errNoRoles }
-func (noRoles) Control(context.Context, ControlOptions) error { return errNoRoles }
-func (noRoles) Gateway(context.Context, GatewayOptions) error { return errNoRoles }
-func (noRoles) Host(context.Context, HostOptions) error       { return errNoRoles }
-func (noRoles) Prober(context.Context, ProberOptions) error   { return errNoRoles }
-func (noRoles) Agent(context.Context, AgentOptions) error     { return errNoRoles }
-func (noRoles) Relay(context.Context, RelayOptions) error     { return errNoRoles }
+func (noRoles) Up(context.Context, options.Up) error           { return errNoRoles }
+func (noRoles) Control(context.Context, options.Control) error { return errNoRoles }
+func (noRoles) Gateway(context.Context, options.Gateway) error { return errNoRoles }
+func (noRoles) Host(context.Context, options.Host) error       { return errNoRoles }
+func (noRoles) Prober(context.Context, options.Prober) error   { return errNoRoles }
+func (noRoles) Agent(context.Context, options.Agent) error     { return errNoRoles }
+func (noRoles) Relay(context.Context, options.Relay) error     { return errNoRoles }
 
 // TestScripts runs testdata/*.txtar: each is a session at a terminal against a
 // real API over a memory store. The command `plane` moves the store as the
@@ -177,7 +178,7 @@ func newPlane(work string) (*plane, error) {
 
 // open serves on the socket, as it does until the script closes it.
 func (p *plane) open() error {
-	l, err := net.Listen("unix", filepath.Join(p.data, SocketName))
+	l, err := net.Listen("unix", filepath.Join(p.data, options.SocketName))
 	if err != nil {
 		return err
 	}

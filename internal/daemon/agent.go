@@ -1,35 +1,33 @@
 package daemon
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/agent"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // agentRole is one agent: a resolver, its local API, and its trust.
 type agentRole struct {
 	p        *process
-	o        cli.AgentOptions
+	o        options.Agent
 	folder   string
 	lock     *os.File
 	keys     *identity.Keystore // where it joins by token
@@ -37,13 +35,13 @@ type agentRole struct {
 	resolver *resolver.Resolver
 	agent    *agent.Agent
 	trust    *trust
-	socket   *socket
+	socket   *unixsocket.Listener
 	port     net.Listener // nil without tokens
 	runs     []*running
 	webs     []*http.Server
 }
 
-func openAgent(p *process, o cli.AgentOptions) (*agentRole, error) {
+func openAgent(p *process, o options.Agent) (*agentRole, error) {
 	a := &agentRole{p: p, o: o, folder: filepath.Join(p.Data, dirAgent, o.Name)}
 	if err := a.open(); err != nil {
 		return nil, errors.Join(err, a.stop())
@@ -53,7 +51,7 @@ func openAgent(p *process, o cli.AgentOptions) (*agentRole, error) {
 
 func (a *agentRole) open() error {
 	// 1. Who may ask by a token, because what cannot be read is refused before anything is made.
-	tokens, err := readTokens(a.o.Tokens)
+	tokens, err := agent.ReadTokens(a.o.Tokens)
 	if err != nil {
 		return err
 	}
@@ -84,10 +82,10 @@ func (a *agentRole) open() error {
 	}
 	a.p.ops.Check("views of agent "+a.o.Name, a.ready)
 	// 4. Where it is asked.
-	if err := freeSocket(a.o.Socket); err != nil {
+	if err := unixsocket.CheckUnused(a.o.Socket); err != nil {
 		return err
 	}
-	if a.socket, err = listenSocket(a.o.Socket); err != nil {
+	if a.socket, err = unixsocket.Listen(a.o.Socket); err != nil {
 		return err
 	}
 	// Each is known by his user: the folder of the socket says who reaches it.
@@ -101,28 +99,6 @@ func (a *agentRole) open() error {
 		return cannotListen("--listen", a.o.Listen, err)
 	}
 	return nil
-}
-
-// freeSocket refuses a path that is anything but a socket at which nobody
-// listens any more: what is there is removed.
-func freeSocket(path string) error {
-	info, err := os.Lstat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil && info.Mode()&fs.ModeSocket == 0 {
-		err = errors.New("something else is there")
-	}
-	if err != nil {
-		return errcode.New(errcode.Invalid, "name another path by --socket", "cannot listen at %s: %w", path, err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), trustTimeout)
-	defer cancel()
-	conn, err := cli.DialSocket(ctx, path)
-	if err != nil {
-		return nil // who listened there is gone
-	}
-	return errors.Join(errcode.New(errcode.Conflict, "stop that one, or name another path by --socket", "cannot listen at %s: another process listens there", path), conn.Close())
 }
 
 // ready: it holds something to answer by, or hears the plane.
@@ -171,44 +147,6 @@ func (a *agentRole) identity() string {
 		return ""
 	}
 	return id.String()
-}
-
-// readTokens reads lines of WORKLOAD TOKEN.
-func readTokens(path string) (map[string]string, error) {
-	if path == "" {
-		return nil, nil
-	}
-	wrong := func(format string, args ...any) error {
-		return errcode.New(errcode.Invalid, "write lines of WORKLOAD TOKEN into it, and chmod 600", "cannot use the tokens in "+path+": "+format, args...)
-	}
-	info, err := os.Stat(path)
-	if err != nil {
-		return nil, wrong("%w", err)
-	}
-	if info.Mode().Perm()&0o077 != 0 {
-		return nil, wrong("others may read it (mode %04o)", info.Mode().Perm())
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, wrong("%w", err)
-	}
-	defer f.Close()
-	tokens := map[string]string{} // :: token → workload
-	lines := bufio.NewScanner(f)
-	for n := 1; lines.Scan(); n++ {
-		words := strings.Fields(lines.Text())
-		if len(words) == 0 || strings.HasPrefix(words[0], "#") {
-			continue
-		}
-		if len(words) != 2 || identity.CheckName(words[0]) != nil || len(words[1]) < 16 || tokens[words[1]] != "" {
-			return nil, wrong("line %d is not a workload and a token of its own, of 16 characters or more", n)
-		}
-		tokens[words[1]] = words[0]
-	}
-	if err := lines.Err(); err != nil {
-		return nil, wrong("%w", err)
-	}
-	return tokens, nil
 }
 
 // serve answers, by what is held, and follows the plane.
@@ -280,7 +218,7 @@ func (a *agentRole) stop() error {
 }
 
 // Agent runs an agent as a process of its own.
-func (Roles) Agent(ctx context.Context, o cli.AgentOptions) (err error) {
+func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err

@@ -18,10 +18,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
@@ -112,8 +113,8 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	}
 }
 
-func agentOf(o cli.AgentOptions) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
+func agentOf(o options.Agent) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
 		o.Process, o.Ops = p, anyPort
 		return Roles{}.Agent(ctx, o)
 	}
@@ -130,8 +131,8 @@ func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 	if err := os.WriteFile(tokens, []byte("# workload and token\nweb token-of-the-web-1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := cli.AgentOptions{
-		Joining: cli.Joining{Name: "m1", Control: []string{api}, Token: token(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
+	o := options.Agent{
+		Joining: options.Joining{Name: "m1", Control: []string{api}, Token: token(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
 	}
 	a := run(t, agentOf(o), data)
 	port := a.waitFor(`agent is up: m1 on \S+ and http://([0-9.:]+)/`)[1]
@@ -158,7 +159,7 @@ func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 		t.Errorf("its status is %s, %v", body, err)
 	}
 	// By gRPC, without TLS, on the socket.
-	dial := func(ctx context.Context, _ string) (net.Conn, error) { return cli.DialSocket(ctx, socket) }
+	dial := func(ctx context.Context, _ string) (net.Conn, error) { return unixsocket.Dial(ctx, socket) }
 	conn, err := grpc.NewClient("passthrough:///agent", grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
@@ -192,14 +193,14 @@ func TestAnAgentIsRefusedWhatCannotBeBeforeAnythingIsMade(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer live.Close()
-	for says, o := range map[string]cli.AgentOptions{
-		"others may read it":            {Joining: cli.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: loose},
-		"of 16 characters or more":      {Joining: cli.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
-		"no identity is there":          {Joining: cli.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
-		"is not 1 to 128 letters":       {Joining: cli.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket},
-		"no token to join by":           {Joining: cli.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
-		"something else is there":       {Joining: cli.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: precious, Listen: anyPort},
-		"another process listens there": {Joining: cli.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
+	for says, o := range map[string]options.Agent{
+		"others may read it":            {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: loose},
+		"of 16 characters or more":      {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
+		"no identity is there":          {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
+		"is not 1 to 128 letters":       {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket},
+		"no token to join by":           {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
+		"something else is there":       {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: precious, Listen: anyPort},
+		"another process listens there": {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
 	} {
 		mustSay(t, run(t, agentOf(o), data).end(), says)
 	}

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
 // TestAnAgentFollowsARelay that it is named, is answered by it while control is
@@ -21,7 +21,7 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	defer cancel()
 	data := folder(t)
 	control, api := startControl(t, data, anyPort)
-	relay := run(t, relayOf(cli.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
+	relay := run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 	for _, service := range []string{"pay", "mail"} {
 		if code, _, errs := fairlead(t, data, "external", "set", service, "--endpoint", "127.0.0.1:9,z"); code != 0 {
@@ -35,8 +35,8 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	}
 	start := func(name, identity string) (ask func(path string) (status int, body map[string]any)) {
 		agentData := folder(t)
-		a := run(t, agentOf(cli.AgentOptions{
-			Joining: cli.Joining{Name: name, Control: []string{atRelay}}, Identity: identity,
+		a := run(t, agentOf(options.Agent{
+			Joining: options.Joining{Name: name, Control: []string{atRelay}}, Identity: identity,
 			Socket: filepath.Join(filepath.Dir(agentData), name+".sock"), Listen: anyPort, Tokens: tokens,
 		}), agentData)
 		port := a.waitFor(`agent is up: ` + name + ` on \S+ and http://([0-9.:]+)/`)[1]

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -100,7 +100,7 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	}
 
 	control, api := startControl(t, data, anyPort)
-	joining := cli.Joining{Name: "gw", Control: []string{api}, Token: token(t, data, "gateway")}
+	joining := options.Joining{Name: "gw", Control: []string{api}, Token: token(t, data, "gateway")}
 	gateway := run(t, gatewayOf(joining), data)
 	says(t, data, " yes ", "gateways")
 

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
@@ -76,8 +76,8 @@ func (c *authzCluster) startControl() {
 // startEdge starts or restarts the gateway and the relay.
 func (c *authzCluster) startEdge() {
 	first := c.gateway == nil
-	joining := func(role string) cli.Joining {
-		j := cli.Joining{Name: "edge", Control: []string{c.address["control"]}}
+	joining := func(role string) options.Joining {
+		j := options.Joining{Name: "edge", Control: []string{c.address["control"]}}
 		if first {
 			j.Token = token(c.t, c.data, role)
 		}

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
@@ -54,7 +54,7 @@ var rpcAccess = []struct {
 
 // deployWeb runs the service web on host h1.
 func (c *authzCluster) deployWeb() {
-	joining := cli.Joining{Name: "h1", Control: []string{c.address["control"]}, Token: token(c.t, c.data, "host")}
+	joining := options.Joining{Name: "h1", Control: []string{c.address["control"]}, Token: token(c.t, c.data, "host")}
 	run(c.t, hostOf(joining), folder(c.t)).waitFor("host is up")
 	c.client("operator/admin").call("control", "Deploy",
 		`{"service": "web", "instances": 1, "template": {"command": ["sleep", "600"], "drain": "1s"}}`)

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 )
@@ -25,7 +26,7 @@ import (
 // the leader, and the sockets by which it is reached.
 type controlRole struct {
 	p         *process
-	plane     cli.Plane
+	plane     options.Plane
 	lock      *lock
 	authority *identity.Authority
 	keys      *identity.Keystore
@@ -45,7 +46,7 @@ type controlRole struct {
 
 	// listening is where the API listens; address is where it is dialled here.
 	listening, address string
-	socket             *socket
+	socket             *unixsocket.Listener
 	grpc               *grpc.Server
 	web                *http.Server
 	local              *http.Server
@@ -57,7 +58,7 @@ type controlRole struct {
 }
 
 // openControl opens everything in the data folder. Nothing is served yet.
-func openControl(ctx context.Context, p *process, plane cli.Plane, api string) (*controlRole, error) {
+func openControl(ctx context.Context, p *process, plane options.Plane, api string) (*controlRole, error) {
 	c := &controlRole{p: p, plane: plane}
 	if err := c.open(ctx, api); err != nil {
 		return nil, errors.Join(err, c.closeAll())
@@ -152,7 +153,7 @@ func (c *controlRole) closeAll() error {
 }
 
 // Control runs the control plane as a process of its own.
-func (Roles) Control(ctx context.Context, o cli.ControlOptions) (err error) {
+func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err
@@ -182,7 +183,7 @@ func (Roles) Control(ctx context.Context, o cli.ControlOptions) (err error) {
 	if err := until(ctx, func() bool { return c.leader.Leading() || c.shared() && c.leader.Leader().Holder != "" }); err != nil {
 		return nil // told to end before it began
 	}
-	p.say("control is up: API %s and %s, ops http://%s/", c.address, c.socket.path, ops)
+	p.say("control is up: API %s and %s, ops http://%s/", c.address, c.socket.Path, ops)
 	c.tellStore()
 	releaseMemory()
 	<-ctx.Done()

@@ -17,14 +17,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
 // Roles runs the long-running parts for the command line.
 type Roles struct{}
-
-var _ cli.Roles = Roles{}
 
 // Signals returns a context that ends with the first SIGINT or SIGTERM. The
 // second one ends the process at once; what runs is left to be adopted. A
@@ -46,14 +44,14 @@ func Signals() (context.Context, context.CancelFunc) {
 		<-got
 		cancel()
 		<-got
-		os.Exit(cli.ExitFailed)
+		os.Exit(1)
 	}()
 	return ctx, cancel
 }
 
 // process is what every role of one process shares.
 type process struct {
-	cli.Process
+	options.Process
 	log *slog.Logger
 	ops *telemetry.Ops
 
@@ -72,7 +70,7 @@ func (p *process) listensOn(target netip.AddrPort) bool {
 	return false
 }
 
-func newProcess(p cli.Process) (*process, error) {
+func newProcess(p options.Process) (*process, error) {
 	tuneMemory()
 	// A reader of the output that ends, like a pager, must not end a role: its
 	// instances would be left running. It is caught and not ignored, because

@@ -12,14 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/resolver"
-
 	"github.com/jackc/pgx/v5"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 func exec(t *testing.T, url, sql string) {
@@ -45,7 +45,7 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 	exec(t, server.URL, `CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0`)
 	exec(t, server.URL, `CREATE ROLE reader LOGIN`)
 	data := folder(t)
-	first := run(t, controlOn(cli.Plane{Store: here("postgres", "newer")}), data)
+	first := run(t, controlOn(options.Plane{Store: here("postgres", "newer")}), data)
 	first.waitFor("control is up")
 	if err := first.stop(); err != nil {
 		t.Fatal(err)
@@ -95,7 +95,7 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
 	dataA, dataB := folder(t), folder(t)
 	a := run(t, controlOn(plane), dataA)
 	atA := a.waitFor(controlLine)
@@ -117,8 +117,8 @@ func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	// By the standby a token is made, and a host joins, and finds the leader.
 	controls := []string{atB[1], atA[1]}
 	hostData := folder(t)
-	run(t, hostOf(cli.Joining{Name: "h-1", Control: controls, Token: token(t, dataB, "host")}), hostData).waitFor("host is up: h-1")
-	gw := run(t, gatewayOf(cli.Joining{Name: "gw-1", Control: controls, Token: token(t, dataB, "gateway")}), hostData)
+	run(t, hostOf(options.Joining{Name: "h-1", Control: controls, Token: token(t, dataB, "host")}), hostData).waitFor("host is up: h-1")
+	gw := run(t, gatewayOf(options.Joining{Name: "gw-1", Control: controls, Token: token(t, dataB, "gateway")}), hostData)
 	public := gw.waitFor(`requests http://([0-9.:]+)/`)[1]
 	for _, data := range []string{dataA, dataB} {
 		says(t, data, " yes ", "hosts")
@@ -176,10 +176,10 @@ func TestControlsOfOneStoreHaveOneAuthority(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
 	dataA, dataB := folder(t), folder(t)
-	a := run(t, controlOn(cli.Plane{Store: server.URL}), dataA)
+	a := run(t, controlOn(options.Plane{Store: server.URL}), dataA)
 	a.waitFor("this control leads")
 
-	err := run(t, controlOn(cli.Plane{Store: server.URL}), dataB).end()
+	err := run(t, controlOn(options.Plane{Store: server.URL}), dataB).end()
 	mustSay(t, err, filepath.Join(dataB, dirAuthority), "holds no authority")
 	if !errors.Is(err, errcode.Invalid) || !strings.Contains(errcode.HintOf(err), "copy the authority folder") {
 		t.Errorf("%s, %q", errcode.CodeOf(err), errcode.HintOf(err))
@@ -194,7 +194,7 @@ func TestControlsOfOneStoreHaveOneAuthority(t *testing.T) {
 	if err := alone.stop(); err != nil {
 		t.Fatal(err)
 	}
-	mustSay(t, run(t, controlOn(cli.Plane{Store: server.URL}), other).end(), "holds another authority")
+	mustSay(t, run(t, controlOn(options.Plane{Store: server.URL}), other).end(), "holds another authority")
 
 	// As the operator copies it.
 	if err := os.CopyFS(filepath.Join(dataB, dirAuthority), os.DirFS(filepath.Join(dataA, dirAuthority))); err != nil {
@@ -208,26 +208,26 @@ func TestControlsOfOneStoreHaveOneAuthority(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b := run(t, controlOn(cli.Plane{Store: server.URL}), dataB)
+	b := run(t, controlOn(options.Plane{Store: server.URL}), dataB)
 	b.waitFor("stands by")
 	if err := errors.Join(b.stop(), a.stop()); err != nil {
 		t.Fatal(err)
 	}
 	// It is lost for good, and somebody says so.
-	run(t, controlOn(cli.Plane{Store: server.URL, NewAuthority: true}), other).waitFor("this control leads")
-	mustSay(t, run(t, controlOn(cli.Plane{Store: server.URL}), dataA).end(), "holds another authority")
+	run(t, controlOn(options.Plane{Store: server.URL, NewAuthority: true}), other).waitFor("this control leads")
+	mustSay(t, run(t, controlOn(options.Plane{Store: server.URL}), dataA).end(), "holds another authority")
 }
 
 func TestUpOnADatabaseIsAloneThere(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	onIt := func(o *cli.UpOptions) { o.Store = server.URL }
+	onIt := func(o *options.Up) { o.Store = server.URL }
 	data := folder(t)
 	first := run(t, up(onIt), data)
 	first.waitFor(upLine)
 	first.waitFor("store postgres: ")
 	authority := filepath.Join(data, dirAuthority)
-	err := run(t, up(func(o *cli.UpOptions) { onIt(o); o.Authority = authority }), folder(t)).end()
+	err := run(t, up(func(o *options.Up) { onIt(o); o.Authority = authority }), folder(t)).end()
 	mustSay(t, err, "another control leads", "at 127.0.0.1:")
 	if !errors.Is(err, errcode.Conflict) {
 		t.Errorf("its code is %s", errcode.CodeOf(err))
@@ -241,7 +241,7 @@ func TestUpOnADatabaseIsAloneThere(t *testing.T) {
 func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
 	a := run(t, controlOn(plane), folder(t))
 	opsA := a.waitFor(controlLine)[2]
 	dataB := folder(t)
@@ -270,7 +270,7 @@ func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) 
 func TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
 	dataA, dataB := folder(t), folder(t)
 	a := run(t, controlOn(plane), dataA)
 	atA := a.waitFor(controlLine)[1]

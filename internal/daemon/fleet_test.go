@@ -8,31 +8,31 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-func controlAt(api string) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Control(ctx, cli.ControlOptions{Process: p, API: api, Ops: anyPort})
+func controlAt(api string) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		return Roles{}.Control(ctx, options.Control{Process: p, API: api, Ops: anyPort})
 	}
 }
 
-func gatewayOf(j cli.Joining) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Gateway(ctx, cli.GatewayOptions{Process: p, Joining: j, Listen: anyPort, Poll: anyPort, Ops: anyPort})
+func gatewayOf(j options.Joining) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		return Roles{}.Gateway(ctx, options.Gateway{Process: p, Joining: j, Listen: anyPort, Poll: anyPort, Ops: anyPort})
 	}
 }
 
-func hostOf(j cli.Joining) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Host(ctx, cli.HostOptions{Process: p, Joining: j, Zone: "a", Ops: anyPort, Advertise: "127.0.0.1"})
+func hostOf(j options.Joining) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		return Roles{}.Host(ctx, options.Host{Process: p, Joining: j, Zone: "a", Ops: anyPort, Advertise: "127.0.0.1"})
 	}
 }
 
-func proberOf(j cli.Joining) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Prober(ctx, cli.ProberOptions{Process: p, Joining: j, Zone: "a", Ops: anyPort})
+func proberOf(j options.Joining) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		return Roles{}.Prober(ctx, options.Prober{Process: p, Joining: j, Zone: "a", Ops: anyPort})
 	}
 }
 
@@ -66,14 +66,14 @@ func says(t *testing.T, data, word string, args ...string) {
 func TestRolesAreProcessesOfTheirOwnThatJoinByToken(t *testing.T) {
 	data := folder(t)
 	_, api := startControl(t, data, anyPort)
-	j := cli.Joining{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
+	j := options.Joining{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
 	gw := run(t, gatewayOf(j), data)
 	gw.waitFor("gateway is up: gw-1")
-	h := run(t, hostOf(cli.Joining{Name: "h-1", Control: []string{api}, Token: token(t, data, "host")}), data)
+	h := run(t, hostOf(options.Joining{Name: "h-1", Control: []string{api}, Token: token(t, data, "host")}), data)
 	h.waitFor("host is up: h-1")
 	says(t, data, " yes ", "gateways")
 	says(t, data, " yes ", "hosts")
-	pj := cli.Joining{Name: "p-1", Control: []string{api}, Token: token(t, data, "prober")}
+	pj := options.Joining{Name: "p-1", Control: []string{api}, Token: token(t, data, "prober")}
 	p := run(t, proberOf(pj), data)
 	ops := p.waitFor("prober is up: p-1 in zone a, ops http://([0-9.:]+)/")[1]
 	says(t, data, "p-1     a     yes ", "probers")
@@ -102,8 +102,8 @@ func TestARoleWithoutAnIdentityAndWithoutAGoodTokenIsRefused(t *testing.T) {
 	data := folder(t)
 	_, api := startControl(t, data, anyPort)
 	used := token(t, data, "gateway")
-	run(t, gatewayOf(cli.Joining{Name: "gw-1", Control: []string{api}, Token: used}), data).waitFor("gateway is up")
-	for name, j := range map[string]cli.Joining{
+	run(t, gatewayOf(options.Joining{Name: "gw-1", Control: []string{api}, Token: used}), data).waitFor("gateway is up")
+	for name, j := range map[string]options.Joining{
 		"no token":           {Name: "gw-2", Control: []string{api}},
 		"a used token":       {Name: "gw-2", Control: []string{api}, Token: used},
 		"a prober's":         {Name: "gw-2", Control: []string{api}, Token: token(t, data, "prober")},
@@ -131,7 +131,7 @@ func TestARoleThatLostTrustServesOnAlarmsAndJoinsAgainByToken(t *testing.T) {
 		}
 	}
 	write(token(t, data, "gateway"))
-	gw := run(t, gatewayOf(cli.Joining{Name: "gw", Control: []string{api}, TokenFile: file}), apart)
+	gw := run(t, gatewayOf(options.Joining{Name: "gw", Control: []string{api}, TokenFile: file}), apart)
 	ops := gw.waitFor(`gateway is up: .* ops http://([0-9.:]+)/`)[1]
 	says(t, data, " yes ", "gateways")
 

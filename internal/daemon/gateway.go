@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -239,7 +239,7 @@ func (t *tables) apply(table *routetable.Table) {
 }
 
 // Gateway runs a gateway as a process of its own.
-func (Roles) Gateway(ctx context.Context, o cli.GatewayOptions) (err error) {
+func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err
@@ -285,7 +285,7 @@ func (g *gatewayRole) wait(ctx context.Context) error {
 	}
 }
 
-func tokenHint(j cli.Joining, role identity.Role) string {
+func tokenHint(j options.Joining, role identity.Role) string {
 	if j.TokenFile == "" {
 		return "start it with --token-file FILE, and write into FILE what `" + tokenFor(role, j.Name) + "` prints"
 	}

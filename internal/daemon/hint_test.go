@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -13,7 +13,7 @@ import (
 // A name that joined before joins again by a token that is bound to it, and by no other.
 func TestWhoIsToldToMakeATokenIsToldForWhichName(t *testing.T) {
 	const want = "fairlead token create --role host --name h1"
-	for _, j := range []cli.Joining{{Name: "h1"}, {Name: "h1", TokenFile: "token"}} {
+	for _, j := range []options.Joining{{Name: "h1"}, {Name: "h1", TokenFile: "token"}} {
 		if hint := tokenHint(j, identity.Host); !strings.Contains(hint, "`"+want+"`") {
 			t.Errorf("the hint is %q", hint)
 		}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -107,7 +107,7 @@ func (h *hostRole) stop() error {
 }
 
 // Host runs a host as a process of its own.
-func (Roles) Host(ctx context.Context, o cli.HostOptions) (err error) {
+func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err

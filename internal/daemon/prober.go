@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -80,7 +80,7 @@ func (r *proberRole) ready() error {
 }
 
 // Prober runs a prober as a process of its own.
-func (Roles) Prober(ctx context.Context, o cli.ProberOptions) (err error) {
+func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err

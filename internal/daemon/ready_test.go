@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 )
 
@@ -68,7 +68,7 @@ func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {
 	// A gateway that has never had a table, and hears nobody.
 	apart := folder(t)
 	controlPlane, api := startControl(t, data, anyPort)
-	j := cli.Joining{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
+	j := options.Joining{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
 	gw := run(t, gatewayOf(j), apart)
 	gw.waitFor("gateway is up")
 	if err := errors.Join(gw.stop(), controlPlane.stop()); err != nil {

@@ -21,7 +21,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
@@ -32,7 +32,7 @@ import (
 func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := cli.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
 	dataA, dataB := folder(t), folder(t)
 	a := run(t, controlOn(plane), dataA)
 	leader := a.waitFor(controlLine)[1]
@@ -84,7 +84,7 @@ func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T)
 	}
 	// What is leased has no document, and is known at the standby all the same.
 	operator := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(dataB, cli.SocketName))
+		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(dataB, options.SocketName))
 	}}}
 	t.Cleanup(operator.CloseIdleConnections)
 	api := fairleadv1connect.NewDiscoveryAPIServiceClient(operator, "http://local")

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -122,7 +122,7 @@ func (r *relayRole) stop() error {
 }
 
 // Relay runs a relay as a process of its own.
-func (Roles) Relay(ctx context.Context, o cli.RelayOptions) (err error) {
+func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err

@@ -12,16 +12,16 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-func relayOf(j cli.Joining, listen string) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Relay(ctx, cli.RelayOptions{Process: p, Joining: j, Listen: listen, Ops: anyPort})
+func relayOf(j options.Joining, listen string) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		return Roles{}.Relay(ctx, options.Relay{Process: p, Joining: j, Listen: listen, Ops: anyPort})
 	}
 }
 
@@ -30,7 +30,7 @@ func relayOf(j cli.Joining, listen string) func(context.Context, cli.Process) er
 func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 	data, relayData := folder(t), folder(t)
 	control, api := startControl(t, data, anyPort)
-	joining := cli.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}
+	joining := options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}
 	relay := run(t, relayOf(joining, anyPort), relayData)
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 	if code, _, errs := fairlead(t, data, "external", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
@@ -85,7 +85,7 @@ func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 	}
 
 	stopped(t, control, relay)
-	relay = run(t, relayOf(cli.Joining{Name: "r1", Control: []string{api}}, atRelay), relayData) // control is away
+	relay = run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}}, atRelay), relayData) // control is away
 	relay.waitFor(`subscribers ([0-9.:]+)`)
 	refuses(t, ctx, atRelay, dir)
 	if err := subscribeOnce(ctx, atRelay, other); err != nil {

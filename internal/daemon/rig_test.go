@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
 // output collects what a role says and wakes who waits for it.
@@ -50,13 +51,13 @@ type role struct {
 }
 
 // run starts a role; what it says goes to its output.
-func run(t *testing.T, start func(context.Context, cli.Process) error, data string) *role {
+func run(t *testing.T, start func(context.Context, options.Process) error, data string) *role {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &role{t: t, out: newOutput(), cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(r.done)
-		r.err = start(ctx, cli.Process{Data: data, Stdout: r.out, Stderr: r.out, Version: "test", LogLevel: "info", LogFormat: "text"})
+		r.err = start(ctx, options.Process{Data: data, Stdout: r.out, Stderr: r.out, Version: "test", LogLevel: "info", LogFormat: "text"})
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -114,9 +115,9 @@ func (r *role) end() error {
 
 const anyPort = "127.0.0.1:0"
 
-func up(edit func(*cli.UpOptions)) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		o := cli.UpOptions{Process: p, API: anyPort, Ops: anyPort, Gateway: anyPort, Poll: anyPort}
+func up(edit func(*options.Up)) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		o := options.Up{Process: p, API: anyPort, Ops: anyPort, Gateway: anyPort, Poll: anyPort}
 		if edit != nil {
 			edit(&o)
 		}
@@ -177,9 +178,9 @@ func mustSay(t *testing.T, err error, words ...string) {
 	}
 }
 
-func controlOn(plane cli.Plane) func(context.Context, cli.Process) error {
-	return func(ctx context.Context, p cli.Process) error {
-		return Roles{}.Control(ctx, cli.ControlOptions{Process: p, Plane: plane, API: anyPort, Ops: anyPort})
+func controlOn(plane options.Plane) func(context.Context, options.Process) error {
+	return func(ctx context.Context, p options.Process) error {
+		return Roles{}.Control(ctx, options.Control{Process: p, Plane: plane, API: anyPort, Ops: anyPort})
 	}
 }
 

@@ -4,21 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
@@ -33,7 +32,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.listening = ln.Addr().String()
 	c.p.listeners.Store(c.listening, nil)
 	c.address = dialable(c.listening)
-	if c.socket, err = listenSocket(filepath.Join(c.p.Data, cli.SocketName)); err != nil {
+	if c.socket, err = unixsocket.Listen(filepath.Join(c.p.Data, options.SocketName)); err != nil {
 		return errors.Join(err, ln.Close())
 	}
 	// 2. The leader and its ports, which tell others where this control listens.
@@ -132,44 +131,6 @@ func plain(what string, err error) error {
 
 func registerIdentity(s *grpc.Server, apiAddr *api.API) {
 	fairleadv1.RegisterIdentityServiceServer(s, apiAddr.IdentityServer())
-}
-
-// socket is a UNIX listener that only its owner may dial.
-type socket struct {
-	net.Listener
-	path string
-}
-
-// listenSocket takes the place of a dead socket. Who holds the data folder's
-// lock is the only one to have a live one there.
-func listenSocket(path string) (*socket, error) {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("cannot replace socket %s: %w", path, err)
-	}
-	short, release, err := cli.ShortSocketPath(path)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: short, Net: "unix"})
-	if err != nil {
-		return nil, fmt.Errorf("cannot listen on socket %s: %w", path, err)
-	}
-	// The short path is gone when it is closed; Close removes the real one.
-	l.SetUnlinkOnClose(false)
-	// The folder is private (0700) before the socket is made, and stays so.
-	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot protect socket %s: %w", path, err), l.Close())
-	}
-	return &socket{Listener: l, path: path}, nil
-}
-
-func (s *socket) Close() error {
-	err := s.Listener.Close()
-	if rerr := os.Remove(s.path); rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
-		err = errors.Join(err, rerr)
-	}
-	return err
 }
 
 // dialable turns an address that listens everywhere into one to dial from here.

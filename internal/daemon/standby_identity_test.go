@@ -9,13 +9,13 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 )
 
 func TestStandby_ForwardsPrincipalAndEnforcesRevocation(t *testing.T) {
-	plane := cli.Plane{Store: postgrestest.Start(t).URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.Plane{Store: postgrestest.Start(t).URL, Authority: folder(t), Bucket: folder(t)}
 	c := &authzCluster{t: t, data: folder(t), address: map[string]string{}}
 	c.address["leader"] = run(t, controlOn(plane), folder(t)).waitFor(controlLine)[1]
 	c.address["standby"] = run(t, controlOn(plane), c.data).waitFor(controlLine)[1]

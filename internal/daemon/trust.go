@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -94,7 +94,7 @@ func (t *trust) set(alarm error) {
 }
 
 // joining makes the source of tokens of a role on a fleet.
-func fleetToken(j cli.Joining) func(context.Context) (string, error) {
+func fleetToken(j options.Joining) func(context.Context) (string, error) {
 	return func(context.Context) (string, error) {
 		if j.TokenFile == "" {
 			return j.Token, nil

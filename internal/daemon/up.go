@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -21,7 +21,7 @@ const upGateway = "gw"
 // installation is everything in one process.
 type installation struct {
 	p       *process
-	o       cli.UpOptions
+	o       options.Up
 	control *controlRole
 	gateway *gatewayRole
 	hosts   []*hostRole
@@ -30,7 +30,7 @@ type installation struct {
 }
 
 // Up runs everything in one process.
-func (Roles) Up(ctx context.Context, o cli.UpOptions) (err error) {
+func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err
@@ -202,11 +202,11 @@ func (in *installation) serves() bool {
 
 func (in *installation) greet() {
 	in.p.say("fairlead is up: gateway http://%s/, API %s and %s, ops http://%s/, data %s",
-		in.gateway.gateway.PublicAddr(), in.control.address, in.control.socket.path, in.ops, in.p.Data)
+		in.gateway.gateway.PublicAddr(), in.control.address, in.control.socket.Path, in.ops, in.p.Data)
 	if len(in.o.Zones) > 1 {
 		in.p.say("zones %s", strings.Join(in.o.Zones, ", "))
 	}
-	if in.p.Data != cli.DefaultData(os.Getenv, os.Geteuid()) {
+	if in.p.Data != options.DefaultData(os.Getenv, os.Geteuid()) {
 		in.p.say("in a second terminal first:\n  export FAIRLEAD_DATA=%s", in.p.Data)
 	}
 	if os.Geteuid() == 0 {

@@ -11,14 +11,14 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestUpServesAllRolesAndSaysWhere(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent(), goleak.IgnoreAnyFunction("net/http.(*persistConn).readLoop"), goleak.IgnoreAnyFunction("net/http.(*persistConn).writeLoop"))
 	data := folder(t)
-	r := run(t, up(func(o *cli.UpOptions) { o.Zones = []string{"a", "b", "c"} }), data)
+	r := run(t, up(func(o *options.Up) { o.Zones = []string{"a", "b", "c"} }), data)
 	at := r.waitFor(upLine)
 	r.waitFor("export FAIRLEAD_DATA=" + data)
 	r.waitFor("could (then )?read the operator's credential")
@@ -29,7 +29,7 @@ func TestUpServesAllRolesAndSaysWhere(t *testing.T) {
 	if _, body := get(t, "http://"+at[4]+"/metrics"); !strings.Contains(body, `fairlead_trust_lost{name="host-a",role="host"} 0`) {
 		t.Error("the metrics do not tell of trust")
 	}
-	info, err := os.Stat(filepath.Join(data, cli.SocketName))
+	info, err := os.Stat(filepath.Join(data, options.SocketName))
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the socket is %v, %v", info, err)
 	}
@@ -45,7 +45,7 @@ func TestUpServesAllRolesAndSaysWhere(t *testing.T) {
 	if err := r.stop(); err != nil {
 		t.Errorf("it ended with %v", err)
 	}
-	if _, err := os.Stat(filepath.Join(data, cli.SocketName)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(data, options.SocketName)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the socket is left behind: %v", err)
 	}
 }
@@ -114,11 +114,11 @@ func TestAPortInUseIsNamedWithItsFlagAndNothingIsMade(t *testing.T) {
 	}
 	defer l.Close()
 	taken := l.Addr().String()
-	for flag, edit := range map[string]func(*cli.UpOptions){
-		"--api":     func(o *cli.UpOptions) { o.API = taken },
-		"--ops":     func(o *cli.UpOptions) { o.Ops = taken },
-		"--gateway": func(o *cli.UpOptions) { o.Gateway = taken },
-		"--poll":    func(o *cli.UpOptions) { o.Poll = taken },
+	for flag, edit := range map[string]func(*options.Up){
+		"--api":     func(o *options.Up) { o.API = taken },
+		"--ops":     func(o *options.Up) { o.Ops = taken },
+		"--gateway": func(o *options.Up) { o.Gateway = taken },
+		"--poll":    func(o *options.Up) { o.Poll = taken },
 	} {
 		data := folder(t)
 		err := run(t, up(edit), data).end()
@@ -182,7 +182,7 @@ func TestASocketInADeepFolderIsReached(t *testing.T) {
 func TestZonesAreNamedOnceEach(t *testing.T) {
 	for _, zones := range [][]string{{"a", "a"}, {"a", ""}, {"a/b"}} {
 		data := folder(t)
-		err := run(t, up(func(o *cli.UpOptions) { o.Zones = zones }), data).end()
+		err := run(t, up(func(o *options.Up) { o.Zones = zones }), data).end()
 		if !errors.Is(err, errcode.Invalid) {
 			t.Errorf("zones %q gave %v", zones, err)
 		}

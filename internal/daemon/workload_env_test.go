@@ -10,14 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/cli"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // TestAnInstanceFindsItsServicesIdentityInItsEnvironment, which its host renews.
 func TestAnInstanceFindsItsServicesIdentityInItsEnvironment(t *testing.T) {
 	data := folder(t)
-	r := run(t, up(func(o *cli.UpOptions) { o.Zones = []string{"north"} }), data)
+	r := run(t, up(func(o *options.Up) { o.Zones = []string{"north"} }), data)
 	api := r.waitFor(`fairlead is up: .*API ([0-9.:]+)`)[1]
 	script := `env | grep ^FAIRLEAD_ >$HOME/env; mv $HOME/env $HOME/told; exec python3 -m http.server "$PORT"`
 	if code, out, errs := fairlead(t, data, "deploy", "web", "--", "sh", "-c", script); code != 0 {
@@ -48,9 +48,9 @@ func TestWhatAHostStartsIsToldOfRelaysFirst(t *testing.T) {
 	defer cancel()
 	data, hostData := folder(t), folder(t)
 	control, api := startControl(t, data, anyPort)
-	relay := run(t, relayOf(cli.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
+	relay := run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
-	joining := cli.Joining{Name: "h1", Control: []string{api}, Token: token(t, data, "host")}
+	joining := options.Joining{Name: "h1", Control: []string{api}, Token: token(t, data, "host")}
 	host := run(t, hostOf(joining), hostData)
 	kept := func() string {
 		found, _ := filepath.Glob(filepath.Join(hostData, "host", "h1", "relays.json*"))
@@ -81,7 +81,7 @@ func TestWhatAHostStartsIsToldOfRelaysFirst(t *testing.T) {
 	if err := os.Remove(told); err != nil {
 		t.Fatal(err)
 	}
-	run(t, hostOf(cli.Joining{Name: "h1", Control: []string{api}}), hostData)
+	run(t, hostOf(options.Joining{Name: "h1", Control: []string{api}}), hostData)
 	if until(ctx, func() bool { return env() != "" }); env() != want {
 		t.Errorf("while control is away it is told %s, want %s", env(), want)
 	}
