@@ -36,62 +36,32 @@ type lock struct{ f *os.File }
 // inUse says whether another process has the data folder, without making
 // anything.
 func inUse(data string) error {
-	f, err := os.OpenFile(filepath.Join(data, dirControl, fileLock), os.O_RDWR, 0)
-	if errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(data, dirControl, fileLock)); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+	l, err := openData(data)
 	if err != nil {
-		return errcode.New(errcode.Invalid, "use another folder by --data, or give this one to this user", "cannot use data folder %s: %w", data, err)
+		return err
 	}
-	defer f.Close()
-	return take(f, data)
+	return l.Close()
 }
 
-// take locks the file for as long as it is open.
-func take(f *os.File, data string) error {
-	err := fsutil.Take(f)
-	if errors.Is(err, fsutil.ErrHeld) {
-		who := ""
-		if pid := fsutil.Holder(f); pid != "" {
-			who = ", with pid " + pid
-		}
-		return errcode.New(errcode.Invalid, "stop that one first, or name another folder by --data", "data folder %s is in use by another process%s", data, who)
-	}
-	if err != nil {
-		return fmt.Errorf("cannot lock data folder %s: %w", data, err)
-	}
-	return nil
-}
-
-// openData makes the data folder or takes it, checks that this program knows
-// its format, and locks it.
+// openData creates the control directory if necessary, locks it and checks its format.
 func openData(data string) (*lock, error) {
 	if err := os.MkdirAll(filepath.Join(data, dirControl), 0o700); err != nil {
 		return nil, errcode.New(errcode.Invalid, "name another folder by --data", "cannot make data folder %s: %w", data, err)
 	}
-	f, err := os.OpenFile(filepath.Join(data, dirControl, fileLock), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := fsutil.LockPIDFile(filepath.Join(data, dirControl, fileLock))
+	if errors.Is(err, fsutil.ErrLocked) {
+		return nil, errcode.New(errcode.Invalid, "stop that one first, or name another folder by --data", "data folder %s is %w", data, err)
+	}
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, "name another folder by --data", "cannot use data folder %s: %w", data, err)
 	}
-	l := &lock{f}
-	if err := l.enter(data); err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	return l, nil
-}
-
-func (l *lock) enter(data string) error {
-	if err := take(l.f, data); err != nil {
-		return err
-	}
 	if err := checkFormat(data); err != nil {
-		return err
+		return nil, errors.Join(err, f.Close())
 	}
-	// For the message of the next one that comes; the lock itself needs no room.
-	if l.f.Truncate(0) == nil {
-		_, _ = l.f.WriteAt(fmt.Appendf(nil, "%d\n", os.Getpid()), 0)
-	}
-	return nil
+	return &lock{f}, nil
 }
 
 // Close gives the folder to others.
@@ -114,6 +84,14 @@ func checkFormat(data string) error {
 	if err != nil || n > format {
 		return errcode.New(errcode.Invalid, "use the newer program, or another folder by --data",
 			"data folder %s has format %q and was written by a newer program: this one knows formats up to %d", data, strings.TrimSpace(string(b)), format)
+	}
+	return nil
+}
+
+// take locks the file until it is closed.
+func take(f *os.File, data string) error {
+	if err := fsutil.TryLock(f); err != nil {
+		return errcode.New(errcode.Invalid, "stop that one first, or name another folder by --data", "data folder %s is %w", data, err)
 	}
 	return nil
 }

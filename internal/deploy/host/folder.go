@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -78,39 +77,25 @@ func openFolder(dir string, log *slog.Logger) (*folder, error) {
 			return nil, fmt.Errorf("cannot make the host's folder: %w", err)
 		}
 	}
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("cannot lock the host's folder: %w", err)
+	lock, err := fsutil.LockPIDFile(filepath.Join(dir, "lock"))
+	if errors.Is(err, fsutil.ErrLocked) {
+		return nil, errcode.New(errcode.Conflict, "stop the other process, or use another directory",
+			"host directory %s is %w", dir, err)
 	}
-	if err := fsutil.Take(lock); err != nil {
-		holder := fsutil.Holder(lock)
-		lock.Close()
-		return nil, errcode.New(errcode.Conflict, "stop the other process, or give this host another folder",
-			"cannot lock %s: another process%s is this host: %w", dir, strings.TrimRight(" "+holder, " "), err)
+	if err != nil {
+		return nil, fmt.Errorf("cannot lock the host directory: %w", err)
 	}
 	if err := removeUnfinished(dir); err != nil {
 		lock.Close()
 		return nil, err
 	}
 	f := &folder{dir: dir, lock: lock, ballast: &ballast{path: filepath.Join(dir, fileBallast), log: log, room: roomBy}, replace: replaceFile}
-	err = f.ballast.with(func() error {
-		return errors.Join(lock.Truncate(0), writeAt(lock, fmt.Sprintf("%d\n", os.Getpid())))
-	})
-	if err != nil {
-		lock.Close()
-		return nil, fmt.Errorf("cannot lock the host's folder: %w", err)
-	}
 	if f.marker, err = f.ownMarker(log); err != nil {
 		lock.Close()
 		return nil, err
 	}
 	f.ballast.fill(true)
 	return f, nil
-}
-
-func writeAt(f *os.File, text string) error {
-	_, err := f.WriteAt([]byte(text), 0)
-	return err
 }
 
 func (f *folder) close() { _ = f.lock.Close() }

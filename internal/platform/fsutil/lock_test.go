@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,7 +26,7 @@ func open(t *testing.T, path string) *os.File {
 func leave(t *testing.T, path string, pid int, d time.Duration) {
 	t.Helper()
 	f := open(t, path)
-	if err := Take(f); err != nil {
+	if err := TryLock(f); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := f.WriteString(fmt.Sprintf("%d\n", pid)); err != nil {
@@ -49,18 +50,33 @@ func TestTheLockOfOneThatWasKilledIsWaitedForAndOfOneThatLivesIsRefusedAtOnce(t 
 	}
 	path := filepath.Join(t.TempDir(), "lock")
 	leave(t, path, dead.Process.Pid, 500*time.Millisecond)
-	if err := Take(open(t, path)); err != nil {
+	if err := lockOrAwaitOrphan(open(t, path)); err != nil {
 		t.Errorf("its child has ended: %v", err)
 	}
 	path = filepath.Join(t.TempDir(), "lock")
 	leave(t, path, os.Getpid(), time.Minute)
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		if err := Take(open(t, path)); !errors.Is(err, ErrHeld) {
+		if err := lockOrAwaitOrphan(open(t, path)); !errors.Is(err, ErrLocked) {
 			t.Errorf("got %v", err)
 		}
 		if took := time.Since(began); took != 0 {
 			t.Errorf("refused after %s", took)
 		}
 	})
+}
+
+func TestLockPIDFile_NamesHolderUntilClosed(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "lock")
+	for range 2 {
+		f, err := LockPIDFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = LockPIDFile(path)
+		if !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), fmt.Sprint(os.Getpid())) {
+			t.Errorf("second lock: %v, want ErrLocked with this pid", err)
+		}
+		f.Close()
+	}
 }

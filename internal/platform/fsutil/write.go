@@ -1,0 +1,84 @@
+// Package fsutil provides atomic, durable file writes and advisory file locks. The public resolver
+// imports it, so it uses only the standard library and must compile on every operating system.
+package fsutil
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+)
+
+// TempPattern matches the temporary files that a crash during Write or WriteFile can leave behind.
+const TempPattern = ".new-*"
+
+// WriteFile atomically replaces path with data. See Write.
+func WriteFile(path string, data []byte) error { return Write(path, writeAll(data)) }
+
+// Write atomically replaces path with a file that fill writes, and syncs the file and its
+// directory. The file has mode 0600 unless fill changes it. If fill fails, path is unchanged.
+// Concurrent writes to one path are safe: the last one wins.
+func Write(path string, fill func(*os.File) error) error {
+	tmp, err := os.CreateTemp(filepath.Dir(path), TempPattern)
+	if err != nil {
+		return fmt.Errorf("cannot write %s: %w", path, err)
+	}
+	return commit(tmp, path, fill)
+}
+
+// RewriteFile is WriteFile for a path that has a single writer. Its temporary file is always
+// path+".tmp", so repeated crashes do not accumulate temporary files.
+func RewriteFile(path string, data []byte) error {
+	tmp, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return fmt.Errorf("cannot write %s: %w", path, err)
+	}
+	return commit(tmp, path, writeAll(data))
+}
+
+func writeAll(data []byte) func(*os.File) error {
+	return func(f *os.File) error {
+		_, err := f.Write(data)
+		return err
+	}
+}
+
+func commit(tmp *os.File, path string, fill func(*os.File) error) error {
+	err := fill(tmp)
+	if err == nil {
+		err = tmp.Sync()
+	}
+	if err = errors.Join(err, tmp.Close()); err == nil {
+		err = os.Rename(tmp.Name(), path)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot write %s: %w", path, errors.Join(err, IgnoreNotExist(os.Remove(tmp.Name()))))
+	}
+	return SyncDir(filepath.Dir(path))
+}
+
+// SyncDir makes the creation, renaming and removal of the entries of dir durable.
+func SyncDir(dir string) error { return syncDir(os.Open(dir)) }
+
+// SyncDirIn is SyncDir for a directory within root.
+func SyncDirIn(root *os.Root, dir string) error { return syncDir(root.Open(dir)) }
+
+func syncDir(d *os.File, err error) error {
+	if err != nil {
+		return err
+	}
+	if runtime.GOOS != "windows" { // Windows cannot sync a directory
+		err = d.Sync()
+	}
+	return errors.Join(err, d.Close())
+}
+
+// IgnoreNotExist returns nil if err reports a missing file, and err otherwise.
+func IgnoreNotExist(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
