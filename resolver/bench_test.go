@@ -1,9 +1,8 @@
 package resolver
 
 import (
+	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"testing"
@@ -12,7 +11,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -85,12 +83,9 @@ func BenchmarkColdStart(b *testing.B) {
 // fillDisk leaves views as a resolver keeps them.
 func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 	t.Helper()
-	h, err := OpenViews(ViewsConfig{Name: "bench", Folder: filepath.Join(dir, "fairlead", "views"), Controls: []string{"127.0.0.1:1"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	h.Add(services...)
-	e := view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
+	p := newNoSocket()
+	p.epoch.Incarnation = "01JDXH3W8PZ6QK2M4N5R7S9TVW"
+	e := p.epoch
 	for i, service := range services {
 		v := view.Service{Name: service, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: 1, Counter: uint64(i + 1)}}
 		for k := range endpoints {
@@ -99,15 +94,15 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 				Zone: fmt.Sprintf("zone-%d", k%3), Weight: 1000, Verdict: view.Eligible,
 			})
 		}
-		if err := h.take(viewdiff.NewChange(nil, &v)); err != nil {
-			t.Fatal(err)
-		}
+		p.publish(&v)
 	}
-	if err := h.keep(); err != nil {
+	cfg := Config{StateDir: dir, Plane: []string{"plane"}, Services: services}
+	cfg.fill()
+	r, err := open(t.Context(), cfg, p.config(), nil)
+	if err != nil {
 		t.Fatal(err)
 	}
-	h.lock.release()
-	if files, err := os.ReadDir(h.cfg.Folder); err != nil || len(files) < len(services) {
-		t.Fatalf("%d files are on disk: %v", len(files), err)
+	if err := errors.Join(r.Await(t.Context(), services...), r.Close()); err != nil || len(r.OnDisk()) != len(services) {
+		t.Fatalf("%d views are on disk: %v", len(r.OnDisk()), err)
 	}
 }

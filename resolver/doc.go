@@ -12,7 +12,4 @@
 // What is held is never given up for its age: after an outage of a week it is
 // picked by as in the first second, and says how old it is. A view that would
 // leave too little is taken by the guards of package view.
-//
-// [Views] and [Holder] are the two halves below, which the plane's own roles use
-// without picking: views of services, and the route table of gateways.
 package resolver

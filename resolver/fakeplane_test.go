@@ -5,6 +5,7 @@ import (
 	"io"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
@@ -36,6 +38,8 @@ type noSocket struct {
 	refuses *pb.RefusedRoute
 	// slowest bounds the back-off of who is refused; zero is the product's.
 	slowest time.Duration
+
+	panicOnDial atomic.Bool
 }
 
 func newNoSocket() *noSocket {
@@ -43,8 +47,13 @@ func newNoSocket() *noSocket {
 }
 
 // config of views that follow it.
-func (p *noSocket) config() ViewsConfig {
-	return ViewsConfig{Name: "g", slowest: p.slowest, connect: func(string, func()) (link, error) { return noLink{p}, nil }, Authenticated: func(*peer.Peer) bool { return true }}
+func (p *noSocket) config() viewclient.Config {
+	return viewclient.Config{Name: "g", MaxBackoff: p.slowest, Connect: func(string, func()) (viewclient.Conn, error) {
+		if p.panicOnDial.Load() {
+			panic("the dialer is broken")
+		}
+		return noLink{p}, nil
+	}, Authenticated: func(*peer.Peer) bool { return true }}
 }
 
 // goAway breaks every stream and refuses to be dialled, until come.

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -181,7 +182,7 @@ func TestOnAFullDiskViewsArePickedByAndSaidToBeInMemoryAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.publish(payments(p.epoch, 11, several(5, 5)...))
-		time.Sleep(2 * keepAfter)
+		time.Sleep(2 * cachefile.FlushDelay)
 		synctest.Wait()
 		s := r.Status()
 		if !strings.Contains(s.KeepError, "no space left") || s.Services[0].Version.Counter != 11 || s.Services[0].Keeps.Counter != 10 || pickedOf(t, r) != 5 {

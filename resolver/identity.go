@@ -10,15 +10,17 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // identify finds how the plane is dialled, and by which name. The folder is nil
 // where the user has his own means. One that holds nothing yet will do: a host
 // may fill it later.
-func identify(cfg *Config) (views ViewsConfig, folder *credential.Folder, err error) {
+func identify(cfg *Config) (views viewclient.Config, folder *credential.Folder, err error) {
 	if cfg.ownDial() {
-		return ViewsConfig{Name: cfg.Name, Dial: cfg.dial()}, nil, nil
+		return viewclient.Config{Name: cfg.Name, Dial: cfg.dial()}, nil, nil
 	}
 	if _, err := os.Stat(cfg.Identity); err != nil {
 		return views, nil, fmt.Errorf("%w: the folder of the identity: %w", ErrConfig, err)
@@ -28,7 +30,7 @@ func identify(cfg *Config) (views ViewsConfig, folder *credential.Folder, err er
 		return views, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	dial := append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(folder.TLS()))}, cfg.Dial...)
-	return ViewsConfig{Name: "by identity", name: folder.Name, Dial: dial}, folder, nil
+	return viewclient.Config{Name: "by identity", NameFunc: folder.Name, Dial: dial}, folder, nil
 }
 
 // renewal asks the plane's addresses in turn to sign a request.
@@ -45,7 +47,7 @@ func renewal(plane []string, dial []grpc.DialOption) credential.Call {
 }
 
 func renewAt(ctx context.Context, address string, dial []grpc.DialOption, csr []byte) (got *pb.RenewResponse, err error) {
-	conn, err := grpc.NewClient(target(address), dial...)
+	conn, err := grpc.NewClient(reconnect.DialTarget(address), dial...)
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package resolver
 import (
 	"context"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -11,17 +12,17 @@ type EventKind string
 
 const (
 	// Connected and Disconnected are about the plane at the address Event.Plane.
-	Connected    EventKind = "connected"
-	Disconnected EventKind = "disconnected"
+	Connected    EventKind = viewclient.Connected
+	Disconnected EventKind = viewclient.Disconnected
 	// ViewTaken: a view of a service came into force.
-	ViewTaken EventKind = "view taken"
+	ViewTaken EventKind = viewclient.ViewTaken
 	// ViewRefused: one was not taken, for Why; what was held stands.
-	ViewRefused EventKind = "view refused"
+	ViewRefused EventKind = viewclient.ViewRefused
 	// ViewGuarded: one came into force, and a guard keeps what it would have taken
 	// away without an explanation.
-	ViewGuarded EventKind = "view guarded"
+	ViewGuarded EventKind = viewclient.ViewGuarded
 	// SubscriptionRefused: the plane gives no views of a service, for Why.
-	SubscriptionRefused EventKind = "subscription refused"
+	SubscriptionRefused EventKind = viewclient.SubscriptionRefused
 	// EndpointEjected and EndpointReturned: this caller set an endpoint aside by
 	// what it saw, and took it back.
 	EndpointEjected  EventKind = "endpoint ejected"
@@ -63,16 +64,13 @@ func (r *Resolver) observe(ctx context.Context) {
 	for {
 		select {
 		case e := <-r.events:
-			r.views.panics.catch("telling the observer", func() { r.cfg.Observer(e) })
+			r.views.Panics.Catch("telling the observer", func() { r.cfg.Observer(e) })
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func text(err error) string {
-	if err == nil {
-		return ""
-	}
-	return err.Error()
+func (r *Resolver) clientEvent(e viewclient.Event) {
+	r.event(Event{Kind: EventKind(e.Kind), Service: e.Service, Version: e.Version, Plane: e.Plane, Why: e.Why})
 }

@@ -1,16 +1,19 @@
 package resolver
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -156,22 +159,6 @@ func TestWhatThereIsNoRoomForIsAskedForAgainAndWhatAPolicyForbidsIsNot(t *testin
 	}
 }
 
-func TestManyThatAreAskedToWaitDoNotComeBackTogether(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		seconds := map[int]int{}
-		for i := range 1000 {
-			l := loop{jitter: func() float64 { return float64(i) / 1000 }}
-			seconds[int(l.pause(0, 20*time.Second, false)/time.Second)]++
-		}
-		for s, n := range seconds {
-			if s < 20 || s > 21 || n > 510 {
-				t.Errorf("%d come back in the second %d: %v since %s", n, s, seconds, began)
-			}
-		}
-	})
-}
-
 func TestMemoryIsTheSameAfterManyReconnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newNoSocket()
@@ -220,7 +207,7 @@ func TestNothingPanicsInItsHostsProcess(t *testing.T) {
 		if s.Panics < 3 || told < 3 || !s.Connected || !strings.Contains(s.LastPanic, "is broken") || s.Services[0].Version.Counter != 2 {
 			t.Errorf("told %d times: %+v", told, s)
 		}
-		r.views.cfg.connect = func(string, func()) (link, error) { panic("the dialler is broken") }
+		p.panicOnDial.Store(true)
 		p.goAway(errAway)
 		p.come()
 		time.Sleep(time.Minute)
@@ -233,12 +220,11 @@ func TestNothingPanicsInItsHostsProcess(t *testing.T) {
 	})
 }
 
-// brokenOnce is a log that panics at its first line.
-type brokenOnce bool
+// brokenOnce is a log that panics at the first line after it is armed.
+type brokenOnce struct{ armed atomic.Bool }
 
 func (b *brokenOnce) Write(line []byte) (int, error) {
-	if !*b {
-		*b = true
+	if b.armed.Swap(false) {
 		panic("the log is broken")
 	}
 	return len(line), nil
@@ -248,19 +234,19 @@ func TestALogThatPanicsEndsNoFollowing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newNoSocket()
 		p.publish(payments(p.epoch, 1, in("a", "", 1000)))
-		r := opened(t, p, t.TempDir(), func(*Config) {})
+		broken := new(brokenOnce)
+		r := opened(t, p, t.TempDir(), func(c *Config) { c.Log = slog.New(slog.NewTextHandler(broken, nil)) })
 		defer closed(t, r)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		broken := new(brokenOnce)
-		r.views.cfg.Log = slog.New(slog.NewTextHandler(broken, nil))
+		broken.armed.Store(true)
 		p.goAway(errAway)
 		time.Sleep(time.Minute)
 		p.come()
 		p.publish(payments(p.epoch, 2, in("a", "", 1000), in("b", "", 1000)))
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if s := r.Status(); !bool(*broken) || s.Panics != 1 || !s.Connected || s.Services[0].Version.Counter != 2 {
+		if s := r.Status(); broken.armed.Load() || s.Panics != 1 || !s.Connected || s.Services[0].Version.Counter != 2 {
 			t.Errorf("%+v", s)
 		}
 	})
@@ -337,23 +323,37 @@ func TestReportsThatNobodyTakesAreDroppedAndCounted(t *testing.T) {
 	})
 }
 
-func TestRetryTimesAreReadFromAStatusHoweverItIsWrapped(t *testing.T) {
-	s, err := status.New(codes.ResourceExhausted, "x").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Hour)})
+func TestEveryoneWhoPicksFirstFindsTheViewOnDisk(t *testing.T) {
+	folder := t.TempDir()
+	var services []string
+	for i := range 20 {
+		services = append(services, fmt.Sprintf("service-%d", i))
+	}
+	fillDisk(t, folder, services, 50)
+	r, err := Open(t.Context(), Config{
+		StateDir: folder, Plane: []string{"127.0.0.1:1"}, Name: "bench", FirstView: -1, Services: services,
+		Fallback: map[string][]string{"service-0": {"127.0.0.1:2"}},
+		Dial:     []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range []struct {
-		err  error
-		want time.Duration
-	}{
-		{nil, 0},
-		{errors.New("x"), 0},
-		{errAway, 0},
-		{s.Err(), longestRetry},
-		{errors.Join(fmt.Errorf("left: %w", s.Err()), errors.New("x")), longestRetry},
-	} {
-		if got := retryAfter(c.err); got != c.want {
-			t.Errorf("%v: %s", c.err, got)
+	defer func() {
+		if err := r.Close(); err != nil {
+			t.Error(err)
+		}
+	}()
+	var callers sync.WaitGroup
+	for _, s := range services {
+		for range 4 {
+			callers.Go(func() {
+				p, err := r.Pick(s)
+				if err != nil || p.ID() == "" {
+					t.Errorf("a pick of %s is of %q: %v", s, p.ID(), err)
+				}
+				p.Done(Good)
+			})
 		}
 	}
+	callers.Wait()
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
@@ -81,7 +82,7 @@ func TestACallersMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testin
 	}()
 	cfg := Config{StateDir: t.TempDir(), Services: []string{"payments"}, Plane: []string{listener.Addr().String()}, Name: "g", Identity: "none"}
 	cfg.fill()
-	r, err := open(t.Context(), cfg, ViewsConfig{
+	r, err := open(t.Context(), cfg, viewclient.Config{
 		Name: "g", Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 		Authenticated: func(*peer.Peer) bool { return true }, Jitter: func() float64 { return 0 }, // at once, each time
 	}, nil)

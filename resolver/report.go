@@ -51,7 +51,7 @@ func (r *Resolver) notReported(stream pb.EvidenceService_ReportOutcomesClient, e
 			err = why
 		}
 	}
-	r.views.note("outcomes are not taken by the plane: " + err.Error())
+	r.views.Warn("outcomes are not taken by the plane: " + err.Error())
 }
 
 // drop counts rows that reach nobody.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -41,8 +43,8 @@ func (r *Resolver) Resolve(service string) (Resolution, error) {
 		return Resolution{}, &PickError{service, ErrNotSubscribed}
 	}
 	out := Resolution{Ejected: p.ejected()}
-	var standing ViewStatus
-	standing, out.Age, out.Connected = r.views.standing(service)
+	var standing viewclient.ViewStatus
+	standing, out.Age, out.Connected = r.views.ServiceStatus(service)
 	out.Refused, out.Crowded = standing.Refused, standing.Crowded
 	t := p.current()
 	switch {
@@ -87,6 +89,29 @@ type Status struct {
 	Notes []string
 }
 
+// Origins of a view.
+const (
+	SourceNone   = cachefile.SourceNone
+	SourceDisk   = cachefile.SourceDisk
+	SourceStream = cachefile.SourceStream
+)
+
+// ViewStatus is one service's view.
+type ViewStatus struct {
+	Service string
+	// Version as the plane told it, and the one on disk; zero is none.
+	Version, Keeps view.Version
+	// Source is SourceDisk or SourceStream; SourceNone where nothing is held.
+	Source string
+	// Objection says why what is picked by is not what was told.
+	Objection string
+	// Refused says why the plane does not give it.
+	Refused string
+	// Crowded says that it is refused for want of room alone, and not by the
+	// service's policy: it is asked for again by itself.
+	Crowded bool
+}
+
 // ServiceStatus is how one service stands.
 type ServiceStatus struct {
 	ViewStatus
@@ -104,7 +129,7 @@ func (r *Resolver) Status() Status {
 	v := r.views.Status()
 	s := Status{
 		Connected: v.Connected, Plane: v.Control, Age: v.Age, Missing: v.Missing, RefusedViews: v.Refusals, DroppedEvents: r.untold.Load(), KeepError: v.KeepError, Notes: v.Notes,
-		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.views.panics.n.Load(), LastPanic: r.views.panics.text(),
+		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.views.Panics.Count(), LastPanic: r.views.Panics.Last(),
 	}
 	if r.identity != nil {
 		s.Identity, s.Until = r.identity.ID(), r.identity.NotAfter()
@@ -112,7 +137,7 @@ func (r *Resolver) Status() Status {
 	pools := *r.pools.Load()
 	for _, vs := range v.Views {
 		if p := pools[vs.Service]; p != nil {
-			s.Services = append(s.Services, p.status(vs))
+			s.Services = append(s.Services, p.status(ViewStatus(vs)))
 		}
 	}
 	slices.SortFunc(s.Services, func(a, b ServiceStatus) int { return cmp.Compare(a.Service, b.Service) })

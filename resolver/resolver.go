@@ -13,7 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
@@ -24,7 +27,7 @@ import (
 type Resolver struct {
 	cfg      Config
 	identity *credential.Folder // nil: the user has his own means
-	views    *Views
+	views    *viewclient.Client
 	began    time.Time
 	stir     chan struct{} // endpoints were set aside
 	batches  chan *pb.ReportOutcomesRequest
@@ -61,25 +64,25 @@ func Open(ctx context.Context, cfg Config) (*Resolver, error) {
 }
 
 // open is Open, of what is filled and checked.
-func open(ctx context.Context, cfg Config, views ViewsConfig, folder *credential.Folder) (*Resolver, error) {
+func open(ctx context.Context, cfg Config, views viewclient.Config, folder *credential.Folder) (*Resolver, error) {
 	views.Library, views.Folder, views.Controls = library(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Plane
-	views.Relays = RelaysFirst
-	views.Log, views.slowest = cfg.Log, cmp.Or(views.slowest, slowestReturn)
+	views.Relays = viewclient.RelaysFirst
+	views.Log, views.MaxBackoff = cfg.Log, cmp.Or(views.MaxBackoff, slowestReturn)
 	r := &Resolver{
 		cfg: cfg, identity: folder, began: time.Now(), stir: make(chan struct{}, 1),
 		batches: make(chan *pb.ReportOutcomesRequest, batchesHeld), events: make(chan Event, eventsHeld),
 	}
 	r.pools.Store(&map[string]*pool{})
 	views.Calls = r.calls.since
-	views.beside, views.event = r.report, r.event
+	views.OnConnect, views.OnEvent = r.report, r.clientEvent
 	var err error
-	if r.views, err = OpenViews(views); err != nil {
+	if r.views, err = viewclient.Open(views); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
 	if err := r.subscribe(cfg.Services); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
-	r.start()
+	r.start(views.Dial)
 	r.awaitFirst(ctx)
 	return r, nil
 }
@@ -98,23 +101,23 @@ func library() string {
 }
 
 // start runs what runs until Close.
-func (r *Resolver) start() {
+func (r *Resolver) start(dial []grpc.DialOption) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
-	panics := &r.views.panics
-	r.views.listen(r.see)
-	r.running.Go(func() { panics.catch("loading views", r.views.tellAll) }) // but for those that are asked for before
-	r.running.Go(func() { panics.again(ctx, "following the plane", func() { _ = r.views.Run(ctx) }) })
-	r.running.Go(func() { panics.again(ctx, "telling the observer", func() { r.observe(ctx) }) })
-	r.running.Go(func() { panics.again(ctx, "keeping time", func() { r.keepTime(ctx) }) })
+	panics := &r.views.Panics
+	r.views.Listen(r.see)
+	r.running.Go(func() { panics.Catch("loading views", r.views.LoadAll) }) // but for those that are asked for before
+	r.running.Go(func() { panics.Restart(ctx, "following the plane", func() { _ = r.views.Run(ctx) }) })
+	r.running.Go(func() { panics.Restart(ctx, "telling the observer", func() { r.observe(ctx) }) })
+	r.running.Go(func() { panics.Restart(ctx, "keeping time", func() { r.keepTime(ctx) }) })
 	if r.identity != nil {
 		r.running.Go(func() {
-			panics.again(ctx, "renewing the identity", func() { r.identity.Run(ctx, renewal(r.cfg.Plane, r.views.cfg.Dial), r.notRenewed) })
+			panics.Restart(ctx, "renewing the identity", func() { r.identity.Run(ctx, renewal(r.cfg.Plane, dial), r.notRenewed) })
 		})
 	}
 }
 
-func (r *Resolver) notRenewed(err error) { r.views.note("the identity is not renewed: " + err.Error()) }
+func (r *Resolver) notRenewed(err error) { r.views.Warn("the identity is not renewed: " + err.Error()) }
 
 // Close ends the resolver and waits until what is held is on disk. Picks go on
 // by what is held; outcomes are reported no more.
@@ -134,7 +137,7 @@ func (r *Resolver) Subscribe(services ...string) error {
 		return err
 	}
 	for _, s := range services {
-		r.views.deliver(s)
+		r.views.Deliver(s)
 	}
 	return nil
 }
@@ -163,11 +166,11 @@ func (r *Resolver) subscribe(services []string) error {
 func (r *Resolver) newPool(service string) *pool {
 	p := newPool(service, &r.cfg, r.clock, r.stirred, r.event)
 	p.calls = &r.calls
-	if !r.views.has(service) {
+	if !r.views.Has(service) {
 		return p
 	}
 	p.ask = func() {
-		r.views.panics.catch("loading "+service, func() { p.takeFirst(r.views.View(service)) })
+		r.views.Panics.Catch("loading "+service, func() { p.takeFirst(r.views.View(service)) })
 	}
 	if p.cold.Store(true); p.table.Load() != nil { // what is on disk goes before a fallback
 		p.first()
@@ -222,7 +225,7 @@ func (r *Resolver) awaitFirst(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.FirstView)
 	defer cancel()
 	pools := *r.pools.Load()
-	bare := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return pools[s].table.Load() != nil || r.views.has(s) })
+	bare := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return pools[s].table.Load() != nil || r.views.Has(s) })
 	if err := r.Await(ctx, bare...); err != nil {
 		r.cfg.Log.Info("no view came yet", "services", bare)
 	}

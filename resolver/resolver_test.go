@@ -1,6 +1,7 @@
 package resolver_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -8,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"go.uber.org/goleak"
 
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
@@ -292,3 +295,11 @@ func TestAnIdentityThatComesLaterIsTakenUpAndPicksAreFromDiskMeanwhile(t *testin
 	}
 	untilResolver(t, r, "the plane is connected", func(s resolver.Status) bool { return s.Connected && s.Identity != "" })
 }
+
+const patience = 20 * time.Second
+
+func contextFor(d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), d)
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

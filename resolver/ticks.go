@@ -68,3 +68,10 @@ func (r *Resolver) tell(rows []*pb.OutcomeRow) {
 		rows = rows[n:]
 	}
 }
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

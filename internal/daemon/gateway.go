@@ -15,12 +15,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // gatewayRole is one gateway: the proxy, the holder of its route table, and
@@ -29,7 +30,7 @@ type gatewayRole struct {
 	p       *process
 	keys    *identity.Keystore
 	gateway *gateway.Gateway
-	holder  *resolver.Holder
+	holder  *routeclient.Client
 	trust   *trust
 	tables  *tables
 	views   *lateViews
@@ -90,7 +91,7 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	p.listeners.Store(g.gateway.PublicAddr().String(), nil)
 	p.listeners.Store(g.gateway.PollAddr().String(), nil)
 	// 3. The holder, after the proxy, because it tells control the addresses.
-	g.holder, err = resolver.OpenHolder(resolver.HolderConfig{
+	g.holder, err = routeclient.Open(routeclient.Config{
 		Name: cfg.name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), PollAddress: g.gateway.PollAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(folder, "routes"), Controls: cfg.controls,
 		Dial: toControl(g.keys, cfg.controls), OnApply: g.tables.apply, Polled: g.gateway.Polled, Waiting: g.gateway.Waiting, Refuse: gateway.RefuseRoute, Log: p.log,
@@ -100,9 +101,9 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	}
 	g.tables.held = g.holder
 	leader := func() string { return g.holder.Status().Control }
-	g.views.Views, err = resolver.OpenViews(resolver.ViewsConfig{
+	g.views.Client, err = viewclient.Open(viewclient.Config{
 		Name: cfg.name, Session: session, Library: "fairlead gateway " + p.Version, Folder: filepath.Join(folder, "views"),
-		Controls: cfg.controls, Relays: resolver.RelaysLast, Leader: leader,
+		Controls: cfg.controls, Relays: viewclient.RelaysLast, Leader: leader,
 		Dial: toControl(g.keys, cfg.controls, identity.Relay), Calls: g.gateway.Calls, Log: p.log,
 	})
 	if err != nil {
@@ -204,12 +205,12 @@ func (g *gatewayRole) stop(goodbye bool) error {
 
 // lateViews are opened after the gateway, which locks the folder that they are
 // kept in.
-type lateViews struct{ *resolver.Views }
+type lateViews struct{ *viewclient.Client }
 
 // tables joins the holder, which tells of a table by one function given at its
 // making, with the gateway, which is made before it.
 type tables struct {
-	held *resolver.Holder
+	held *routeclient.Client
 
 	mu sync.Mutex
 	f  func(*routetable.Table) // nil until the gateway runs

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 )
 
 func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
@@ -22,9 +22,9 @@ func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 
 		var leader atomic.Value
 		leader.Store("")
-		gateway, err := resolver.OpenViews(resolver.ViewsConfig{
+		gateway, err := viewclient.Open(viewclient.Config{
 			Name: "gw", Folder: t.TempDir(), Controls: []string{c.address},
-			Relays: resolver.RelaysLast, Leader: func() string { return leader.Load().(string) },
+			Relays: viewclient.RelaysLast, Leader: func() string { return leader.Load().(string) },
 			Dial: network.dial("gateway", "gw"), Authenticated: func(*peer.Peer) bool { return true },
 		})
 		if err != nil {

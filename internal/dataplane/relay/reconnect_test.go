@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -43,7 +43,7 @@ func newRegion(t *testing.T, floor, relays, clients int) *region {
 }
 
 func (r *region) addClient(t *testing.T) {
-	c := r.net.calling(t, fmt.Sprint("c", len(r.clients)), "/dev/null/no-cache", resolver.RelaysFirst, "control")
+	c := r.net.calling(t, fmt.Sprint("c", len(r.clients)), "/dev/null/no-cache", viewclient.RelaysFirst, "control")
 	c.Want([]string{"a"})
 	r.clients = append(r.clients, c)
 }
@@ -186,7 +186,7 @@ func TestReconnect_DeferredClientsCountUntilAdmitted(t *testing.T) {
 		r.control = r.net.controlling(t, "control", second)
 		r.control.Remember(population, sessions)
 		for i := range 60 {
-			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", resolver.RelaysFirst, "control").Want([]string{"b"})
+			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", viewclient.RelaysFirst, "control").Want([]string{"b"})
 		}
 		r.withdraw(t, second)
 	})

@@ -23,10 +23,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // Config joins a relay to its process. Name, Folder, Controls and Peer are
@@ -40,7 +40,7 @@ type Config struct {
 	// Controls to follow, and the credentials for them.
 	Controls []string
 	Dial     []grpc.DialOption
-	// Authenticated is resolver.ViewsConfig's.
+	// Authenticated is viewclient.Config's.
 	Authenticated func(*peer.Peer) bool
 	// Peer says who is at the other end of a stream, by its certificate.
 	Peer func(ctx context.Context) (role, name string, err error)
@@ -66,7 +66,7 @@ const MostServices = 20_000
 type Relay struct {
 	cfg    Config
 	server *viewstream.Server
-	held   *resolver.Views
+	held   *viewclient.Client
 	fan    *fan
 	say    chan struct{} // holds one: there may be something to tell control
 	want   chan struct{} // holds one: subscribers may want something else
@@ -96,7 +96,7 @@ func Open(cfg Config) (*Relay, error) {
 		Age: func() time.Duration { return time.Duration(r.age.Load()) },
 	})
 	var err error
-	r.held, err = resolver.OpenViews(resolver.ViewsConfig{
+	r.held, err = viewclient.Open(viewclient.Config{
 		Name: cfg.Name, Session: cfg.Session, Library: cfg.Library, Folder: filepath.Join(cfg.Folder, "views"), Controls: cfg.Controls,
 		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Clock: cfg.Clock, Log: cfg.Log, Passer: r,
 	})
@@ -169,7 +169,7 @@ func (r *Relay) Connected() bool { return r.held.Connected() }
 func (r *Relay) Serves() bool { return !r.held.Epoch().Zero() }
 
 // Held are the views that it holds, and how they stand.
-func (r *Relay) Held() resolver.ViewsStatus { return r.held.Status() }
+func (r *Relay) Held() viewclient.Status { return r.held.Status() }
 
 // Server has the subscribers.
 func (r *Relay) Server() *viewstream.Server { return r.server }

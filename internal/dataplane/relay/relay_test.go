@@ -21,11 +21,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
-	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -187,18 +187,18 @@ func (w *wires) relaying(t testing.TB, address, folder string, controls ...strin
 
 // caller holds views as any caller does.
 type caller struct {
-	*resolver.Views
+	*viewclient.Client
 	stop func()
 }
 
-func calling(t testing.TB, name, folder string, relays resolver.Relays, at ...string) *caller {
+func calling(t testing.TB, name, folder string, relays viewclient.Relays, at ...string) *caller {
 	t.Helper()
 	return machine.calling(t, name, folder, relays, at...)
 }
 
-func (w *wires) calling(t testing.TB, name, folder string, relays resolver.Relays, at ...string) *caller {
+func (w *wires) calling(t testing.TB, name, folder string, relays viewclient.Relays, at ...string) *caller {
 	t.Helper()
-	h, err := resolver.OpenViews(resolver.ViewsConfig{
+	h, err := viewclient.Open(viewclient.Config{
 		Name: name, Folder: folder, Controls: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
 	})
 	if err != nil {
@@ -207,7 +207,7 @@ func (w *wires) calling(t testing.TB, name, folder string, relays resolver.Relay
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- h.Run(ctx) }()
-	c := &caller{Views: h}
+	c := &caller{Client: h}
 	c.stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -239,7 +239,7 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 	c := controlling(t, "", first)
 	c.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
+	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a", "b"})
 	until(t, "a view by the relay", func() bool { return x.holds("a", first, 7) })
 	if got, want := viewdiff.DigestOf(x.View("a")), viewdiff.DigestOf(published(first, "a", 7, 3)); got != want {
@@ -254,7 +254,7 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 	if x.Status().Connected && x.View("b").Version.Epoch != 1 {
 		t.Errorf("a view that the new leader has not published yet is %s", x.View("b").Version)
 	}
-	y := calling(t, "y", t.TempDir(), resolver.RelaysNever, r.address)
+	y := calling(t, "y", t.TempDir(), viewclient.RelaysNever, r.address)
 	y.Want([]string{"b"})
 	until(t, "a view of an earlier leader by the relay", func() bool { return y.holds("b", first, 9) })
 }
@@ -264,7 +264,7 @@ func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T)
 	c := controlling(t, "", first)
 	c.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, folder, c.address)
-	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
+	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})
 	until(t, "a view, on the relay's disk too", func() bool {
 		held := r.Held().Views
@@ -276,7 +276,7 @@ func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T)
 	c.stop()
 	r.stop()
 	again := relayingAt(t, r.address, folder, c.address)
-	y := calling(t, "y", t.TempDir(), resolver.RelaysNever, again.address)
+	y := calling(t, "y", t.TempDir(), viewclient.RelaysNever, again.address)
 	y.Want([]string{"a"})
 	until(t, "a view from the relay's disk", func() bool { return y.holds("a", first, 7) })
 	until(t, "it says how old it is", func() bool { return y.Status().Connected && y.Status().Age > time.Second })
@@ -289,13 +289,13 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	c := controlling(t, "", first)
 	c.Publish(published(first, "a", 1, 200), viewdiff.Adds)
 	one, two := relaying(t, t.TempDir(), c.address), relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, c.address)
+	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, c.address)
 	x.Want([]string{"a"})
 	until(t, "a view", func() bool { return x.holds("a", first, 1) })
 	x.stop()
 	warm := []*caller{}
 	for _, r := range []*running{one, two} {
-		w := calling(t, "warm at "+r.address, t.TempDir(), resolver.RelaysNever, r.address)
+		w := calling(t, "warm at "+r.address, t.TempDir(), viewclient.RelaysNever, r.address)
 		w.Want([]string{"a"})
 		warm = append(warm, w)
 		until(t, "each relay holds it", func() bool { return w.holds("a", first, 1) })
@@ -323,7 +323,7 @@ func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 	c := controlling(t, "", first)
 	c.Publish(published(first, "a", 1, 2), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
+	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})
 	until(t, "a view", func() bool { return x.holds("a", first, 1) })
 	ctx, cancel := context.WithCancel(context.Background())

@@ -17,8 +17,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // watched is a caller, and what became of it while relays were replaced.
@@ -89,7 +89,7 @@ func testReplacement(t *testing.T) {
 	until(t, "control knows the relays", func() bool { return len(c.Doors().Relays) == len(all) })
 	var callers []*watched
 	for i := range n { // in memory alone: disks know no virtual time
-		x := by.calling(t, fmt.Sprint("c", i), "/dev/null/is no folder", resolver.RelaysFirst, c.address)
+		x := by.calling(t, fmt.Sprint("c", i), "/dev/null/is no folder", viewclient.RelaysFirst, c.address)
 		x.Want([]string{"a"})
 		callers = append(callers, &watched{c: x, holds: 1})
 	}
@@ -153,7 +153,7 @@ func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 	c := controlling(t, "", first)
 	c.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
-	good := calling(t, "good", t.TempDir(), resolver.RelaysNever, r.address)
+	good := calling(t, "good", t.TempDir(), viewclient.RelaysNever, r.address)
 	good.Want([]string{"a"})
 	until(t, "a view", func() bool { return good.holds("a", first, 1) })
 	stalled := streaming(t, r.address, "caller", "stalled", nil) // reads nothing any more

@@ -6,9 +6,9 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // ask subscribes, and returns the refusal of the last; nil is its view.
@@ -46,7 +46,7 @@ func serving(t *testing.T) (*control, *running) {
 	c := controlling(t, "", first)
 	c.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), resolver.RelaysNever, r.address)
+	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})
 	until(t, "a view", func() bool { return x.holds("a", first, 1) })
 	return c, r

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // always is known to every subscriber that there ever was.
@@ -67,7 +67,7 @@ func (named) RequireTransportSecurity() bool { return false }
 func TestPackageResolverLacksNoFeature(t *testing.T) {
 	s, address := listen(t, viewstream.Config{})
 	s.Begin(first)
-	h, err := resolver.OpenViews(resolver.ViewsConfig{
+	h, err := viewclient.Open(viewclient.Config{
 		Name: "g", Folder: t.TempDir(), Controls: []string{address},
 		Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithPerRPCCredentials(named("g"))},
 	})

@@ -18,11 +18,11 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
-	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // realWorld joins the stream's server and the resolver's holder over gRPC on
@@ -112,7 +112,7 @@ type realGateway struct {
 	name   string
 	dir    string
 	relay  *relay
-	holder *resolver.Holder
+	holder *routeclient.Client
 	stop   context.CancelFunc
 	ran    chan error
 
@@ -131,7 +131,7 @@ func (w *realWorld) Gateway(name string) gatewaytest.Subject {
 }
 
 func (g *realGateway) Start() {
-	h, err := resolver.OpenHolder(resolver.HolderConfig{
+	h, err := routeclient.Open(routeclient.Config{
 		Name: g.name, PollAddress: "127.0.0.1:1", PublicAddress: "127.0.0.1:2",
 		Path: filepath.Join(g.dir, "routes"), Controls: []string{g.relay.Address()},
 		Dial: []grpc.DialOption{

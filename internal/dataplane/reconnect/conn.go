@@ -1,0 +1,37 @@
+package reconnect
+
+import (
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+)
+
+const (
+	// HeartbeatInterval is the default time between a client's heartbeats.
+	HeartbeatInterval = time.Second
+	// IdleTimeout ends a stream on which nothing is received.
+	IdleTimeout = 3 * time.Second
+	// AdmissionTimeout is how long a reachable server may take to accept a stream.
+	AdmissionTimeout = 15 * time.Second
+	// MaxMessageSize limits a received message, in bytes.
+	MaxMessageSize = 256 << 20
+)
+
+// DialTarget converts an address to a gRPC target.
+func DialTarget(address string) string {
+	if strings.Contains(address, "://") || strings.HasPrefix(address, "unix:") {
+		return address
+	}
+	return "passthrough:///" + address
+}
+
+// IsSecure says that the transport to p has privacy and integrity, which the
+// plane's mutual TLS gives.
+func IsSecure(p *peer.Peer) bool {
+	info, ok := p.AuthInfo.(interface {
+		GetCommonAuthInfo() credentials.CommonAuthInfo
+	})
+	return ok && info.GetCommonAuthInfo().SecurityLevel == credentials.PrivacyAndIntegrity
+}

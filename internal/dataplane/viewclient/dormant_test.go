@@ -1,0 +1,103 @@
+package viewclient
+
+import (
+	"encoding/binary"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestAStartWorksOutNoViewThatNobodyAskedFor(t *testing.T) {
+	folder := t.TempDir()
+	services := []string{"a", "b"}
+	fillDisk(t, folder, services, 100)
+	h := openFilled(t, folder)
+	for _, s := range h.Status().Views {
+		if s.Source != cachefile.SourceDisk || s.Version.Zero() || s.Version != s.Keeps {
+			t.Errorf("status of what is on disk: %+v", s)
+		}
+	}
+	if h.hello().HoldsNothing || h.held["a"].asleep == nil || h.held["b"].asleep == nil {
+		t.Error("it was worked out before somebody asked")
+	}
+	if v := h.View("a"); v == nil || len(v.Endpoints) != 100 {
+		t.Errorf("the view of a is %+v", v)
+	}
+	if h.held["a"].asleep != nil || h.held["b"].asleep == nil {
+		t.Error("another view was worked out than the one asked for")
+	}
+	if s := h.Status().Views; s[0].Source != cachefile.SourceDisk || s[0].Version != s[0].Keeps {
+		t.Errorf("status once it is worked out: %+v", s[0])
+	}
+}
+
+// Its checksum agrees: a defect wrote it.
+func TestAViewWhoseEndpointsCannotBeReadIsSetAsideAndSaidWhenItIsAskedFor(t *testing.T) {
+	folder := t.TempDir()
+	fillDisk(t, folder, []string{"a", "b"}, 3)
+	path := filepath.Join(folder, "fairlead", "views", "a.view")
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, body, _ := strings.Cut(string(b), "\n")
+	length, n := binary.Uvarint([]byte(body))
+	if err := os.WriteFile(path, viewFile.Frame([]byte(body[:n+int(length)]+"\xff\xff")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	h := openFilled(t, folder)
+	if v := h.View("a"); v != nil {
+		t.Errorf("it is picked by: %+v", v)
+	}
+	if notes := fmt.Sprint(h.Status().Notes); !strings.Contains(notes, "of a: cannot read the view") || !strings.Contains(notes, "set aside as a.view.unreadable-1") {
+		t.Errorf("notes: %s", notes)
+	}
+	if h.View("b") == nil {
+		t.Error("the other one is lost")
+	}
+}
+
+func openFilled(t *testing.T, folder string) *Client {
+	t.Helper()
+	h, err := Open(Config{Name: "bench", Folder: filepath.Join(folder, "fairlead", "views"), Controls: []string{"127.0.0.1:1"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return h
+}
+
+// fillDisk leaves views as a resolver keeps them.
+func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
+	t.Helper()
+	h, err := Open(Config{Name: "bench", Folder: filepath.Join(dir, "fairlead", "views"), Controls: []string{"127.0.0.1:1"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.Add(services...)
+	e := view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
+	for i, service := range services {
+		v := view.Service{Name: service, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: 1, Counter: uint64(i + 1)}}
+		for k := range endpoints {
+			v.Endpoints = append(v.Endpoints, view.Endpoint{
+				ID: fmt.Sprintf("01JDXH3W8PZ6QK2M4N5R7S%04d", k), Revision: service + "-00012", Address: fmt.Sprintf("10.%d.%d.%d:20080", i%250, k/250, k%250),
+				Zone: fmt.Sprintf("zone-%d", k%3), Weight: 1000, Verdict: view.Eligible,
+			})
+		}
+		if err := h.take(viewdiff.NewChange(nil, &v)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := h.write(); err != nil {
+		t.Fatal(err)
+	}
+	h.lock.release()
+	if files, err := os.ReadDir(h.cfg.Folder); err != nil || len(files) < len(services) {
+		t.Fatalf("%d files are on disk: %v", len(files), err)
+	}
+}

@@ -1,0 +1,210 @@
+package viewclient
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+)
+
+const (
+	viewSuffix = ".view"
+	marksName  = "marks"
+	doorsName  = "relays"
+)
+
+var (
+	doorsFile = cachefile.Format{Magic: "fairlead-doors", Description: "the relays", Version: 1}
+	marksFile = cachefile.Format{Magic: "fairlead-marks", Description: "the marks", Version: 1}
+	viewFile  = cachefile.Format{
+		Magic: "fairlead-view", Description: "the view", Version: 2, Marshal: marshalView, Unmarshal: unmarshalView,
+	}
+)
+
+// pathOf a service's file; any name makes one.
+func (h *Client) pathOf(service string) string {
+	return filepath.Join(h.cfg.Folder, url.PathEscape(service)+viewSuffix)
+}
+
+// load reads all that is on disk.
+func (h *Client) load() {
+	entries, err := os.ReadDir(h.cfg.Folder)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		h.noteLocked("cannot read the folder of the views: " + err.Error())
+	}
+	var services []string
+	for _, e := range entries {
+		name, is := strings.CutSuffix(e.Name(), viewSuffix)
+		if service, err := url.PathUnescape(name); is && err == nil {
+			services = append(services, service)
+		}
+	}
+	for i, f := range h.read(services) {
+		h.loaded(services[i], f)
+	}
+	got := marksFile.Load(filepath.Join(h.cfg.Folder, marksName), &h.marks)
+	notes := append(got.Warnings, doorsFile.Load(filepath.Join(h.cfg.Folder, doorsName), &h.doors).Warnings...)
+	for _, n := range notes {
+		h.noteLocked(n)
+	}
+	h.keptDoors = h.doors
+}
+
+// onDisk is what the file of a view says.
+type onDisk struct {
+	cachefile.LoadResult
+	dormant
+}
+
+// read the files of services, as many at a time as there are processors.
+func (h *Client) read(services []string) []onDisk {
+	out := make([]onDisk, len(services))
+	var next atomic.Int64
+	var readers sync.WaitGroup
+	for range min(runtime.GOMAXPROCS(0), len(services)) {
+		readers.Go(func() {
+			for i := next.Add(1) - 1; i < int64(len(services)); i = next.Add(1) - 1 {
+				out[i].LoadResult = viewFile.Load(h.pathOf(services[i]), &out[i].dormant)
+			}
+		})
+	}
+	readers.Wait()
+	return out
+}
+
+func (h *Client) loaded(service string, f onDisk) {
+	for _, n := range f.Warnings {
+		h.noteLocked("of " + service + ": " + n)
+	}
+	if !f.Found {
+		return
+	}
+	if f.Told.Name != service || f.Told.Version.Zero() {
+		h.noteLocked(cachefile.MoveCorrupt(h.pathOf(service), fmt.Errorf("the view of %q is in the file of %q", f.Told.Name, service)))
+		return
+	}
+	h.held[service] = &holding{asleep: &f.dormant}
+	if f.ModTime.After(h.heard) {
+		h.heard = f.ModTime
+	}
+}
+
+// wakeLocked has a view that is on disk held, if that was still to be done.
+func (h *Client) wakeLocked(service string, x *holding) {
+	d := x.asleep
+	if d == nil {
+		return
+	}
+	x.asleep = nil
+	if err := d.wake(); err != nil {
+		h.noteLocked("of " + service + ": " + cachefile.MoveCorrupt(h.pathOf(service), fmt.Errorf("cannot read the view: %w", err)))
+		return
+	}
+	x.held = viewcache.RestoreService(d.ServiceSnapshot, 0) // it is held since the start of this process
+	x.kept, x.fromDisk = x.held, x.held
+}
+
+// keep writes every file that is not as what is held.
+func (h *Client) keep() bool {
+	err := h.write()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err != nil && (h.keepErr == nil || h.keepErr.Error() != err.Error()) {
+		h.noteLocked(err.Error())
+	}
+	h.keepErr = err
+	h.changedLocked()
+	return err == nil
+}
+
+func (h *Client) write() error {
+	if err := h.lock.take(h.cfg.Folder); err != nil {
+		return err
+	}
+	var errs []error
+	for service, held := range h.unkept() {
+		content, err := viewFile.Encode(held.Snapshot())
+		if err == nil {
+			err = viewFile.Replace(h.pathOf(service), content)
+		}
+		if err == nil {
+			h.keptView(service, held)
+		}
+		errs = append(errs, err)
+	}
+	errs = append(errs, h.keepMarks(), h.keepDoors(), h.removeGone())
+	return errors.Join(errs...)
+}
+
+func (h *Client) unkept() map[string]*viewcache.HeldService {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	out := map[string]*viewcache.HeldService{} // :: service → what is to be written
+	for service, x := range h.held {
+		if x.held != nil && x.held != x.kept {
+			out[service] = x.held
+		}
+	}
+	return out
+}
+
+func (h *Client) keptView(service string, held *viewcache.HeldService) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if x := h.held[service]; x != nil {
+		x.kept = held
+	} else {
+		h.gone[service] = true // it is wanted no more, and was written meanwhile
+	}
+}
+
+func (h *Client) keepMarks() error {
+	h.mu.Lock()
+	marks, heeds, kept := h.marks, h.heeds, h.keptMarks
+	h.mu.Unlock()
+	if heeds == kept {
+		return nil
+	}
+	content, err := marksFile.Encode(marks)
+	if err == nil {
+		err = marksFile.Replace(filepath.Join(h.cfg.Folder, marksName), content)
+	}
+	if err == nil {
+		h.mu.Lock()
+		h.keptMarks = heeds
+		h.mu.Unlock()
+	}
+	return err
+}
+
+func (h *Client) removeGone() error {
+	h.mu.Lock()
+	var services []string
+	for s := range h.gone {
+		services = append(services, s)
+	}
+	h.mu.Unlock()
+	var errs []error
+	for _, s := range services {
+		if err := os.Remove(h.pathOf(s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, fmt.Errorf("cannot remove the view of %s: %w", s, err))
+			continue
+		}
+		h.mu.Lock()
+		if x := h.held[s]; x != nil {
+			x.kept = nil // it is wanted again, and was removed just now
+		}
+		delete(h.gone, s)
+		h.mu.Unlock()
+	}
+	return errors.Join(errs...)
+}
