@@ -44,7 +44,7 @@ func TestNothingThatACallerMayPickIsStoppedByADeployARestartAFewerOrACollection(
 		return true
 	}
 	eventually(t, "the first revision is collected", gone)
-	table := f.must("routes", "hello").stdout
+	table := f.must("clients", "routes", "hello").stdout
 	for _, who := range []string{"hello-00003", "gateway/", "caller/batch", "current"} {
 		if !strings.Contains(table, who) {
 			t.Errorf("the table does not say %q:\n%s", who, table)
@@ -65,7 +65,7 @@ func TestAStopWaitsForACallerAtARelayThatTakesNothingAndSaysSo(t *testing.T) {
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
 	eventually(t, "the caller is at the relay", func() bool {
-		return strings.Contains(f.run("subscribers", "hello").stdout, "via r-1")
+		return strings.Contains(f.run("clients", "list", "hello").stdout, "via r-1")
 	})
 
 	c.more(100)

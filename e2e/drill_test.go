@@ -38,12 +38,12 @@ func TestADrillOnARunningSystemShowsThatNotOneCallFailsWithoutControl(t *testing
 	f.must("deploy", "hello", "--instances", "2", "--", testapp)
 	l := f.startLoad("hello", "/", 4)
 	l.more(50)
-	d := f.start("drill", "control-plane", "--for", "6s", "--yes", "-o", "json")
+	d := f.start("cluster", "drill", "control-plane", "--for", "6s", "--yes", "-o", "json")
 	eventually(t, "control stays away, and its API says so", func() bool {
 		return strings.Contains(f.run("status", "hello").all(), "a drill keeps control away")
 	})
 
-	if r := f.run("drill", "control-plane", "--yes"); r.code == 0 || !strings.Contains(r.all(), "a drill is under way") {
+	if r := f.run("cluster", "drill", "control-plane", "--yes"); r.code == 0 || !strings.Contains(r.all(), "a drill is under way") {
 		t.Errorf("a second one: exit %d\n%s", r.code, r.all())
 	}
 	l.more(100)
@@ -65,7 +65,7 @@ func TestADrillOnARunningSystemShowsThatNotOneCallFailsWithoutControl(t *testing
 	}
 	// What control learns on its return makes new views, which take a moment to arrive.
 	eventually(t, "the gateway holds the newest view", func() bool {
-		held, by := f.must("propagation", "hello").stdout, f.must("subscribers", "hello").stdout
+		held, by := f.must("clients", "propagation", "hello").stdout, f.must("clients", "list", "hello").stdout
 		return strings.Contains(held, "held by 1 that are connected") && strings.Contains(by, "gateway/gw") && strings.Contains(by, "current")
 	})
 
@@ -76,24 +76,24 @@ func TestADrillEndsByItselfThoughItsCommandIsKilledAndNotWithoutBeingAsked(t *te
 	t.Parallel()
 	f := newFleet(t)
 	f.must("deploy", "hello", "--", testapp)
-	if r := f.run("drill", "control-plane"); r.code == 0 || !strings.Contains(r.all(), "give --yes") || !strings.Contains(r.all(), "control will do nothing") {
+	if r := f.run("cluster", "drill", "control-plane"); r.code == 0 || !strings.Contains(r.all(), "give --yes") || !strings.Contains(r.all(), "control will do nothing") {
 		t.Errorf("without a yes: exit %d\n%s", r.code, r.all())
 	}
 	for _, length := range []string{"1s", "2h"} {
-		if r := f.run("drill", "control-plane", "--for", length); r.code == 0 || !strings.Contains(r.all(), "too short or too long") || strings.Contains(r.all(), "control will do nothing") {
+		if r := f.run("cluster", "drill", "control-plane", "--for", length); r.code == 0 || !strings.Contains(r.all(), "too short or too long") || strings.Contains(r.all(), "control will do nothing") {
 			t.Errorf("of %s, which is refused before anybody is asked: exit %d\n%s", length, r.code, r.all())
 		}
 	}
-	d := f.start("drill", "control-plane", "--for", "5s", "--yes")
+	d := f.start("cluster", "drill", "control-plane", "--for", "5s", "--yes")
 	d.waitFor("control is away")
 	d.kill()
 	eventually(t, "control leads again", func() bool {
 		return strings.Contains(f.run("events", "hello").stdout, "a drill kept control away for 5s")
 	})
 
-	d = f.start("drill", "control-plane", "--for", "10m", "--yes")
+	d = f.start("cluster", "drill", "control-plane", "--for", "10m", "--yes")
 	d.waitFor("control is away")
-	f.must("drill", "end")
+	f.must("cluster", "drill", "end")
 	if err := d.wait(); err == nil || !strings.Contains(d.out.String(), "it was ended early") {
 		t.Errorf("one that was ended early: %v\n%s", err, d.out)
 	}
@@ -108,8 +108,10 @@ func TestADrillAsksForCallersAtRelaysByTheTableAndForThoseWhoWentOverToOne(t *te
 	f.must("identity", "caller", "batch", "--out", identity)
 	c := f.startCallerAt("hello", filepath.Join(f.data, "state"), identity, relayAt)
 	c.waitFor("first 200 OK")
-	eventually(t, "the caller is in the table", func() bool { return strings.Contains(f.run("routes", "hello").stdout, "caller/batch via r-1") })
-	r := f.run("drill", "control-plane", "--for", "5s", "--yes", "-o", "json")
+	eventually(t, "the caller is in the table", func() bool {
+		return strings.Contains(f.run("clients", "routes", "hello").stdout, "caller/batch via r-1")
+	})
+	r := f.run("cluster", "drill", "control-plane", "--for", "5s", "--yes", "-o", "json")
 	c.end()
 	var v drilled
 	if err := json.Unmarshal([]byte(r.stdout), &v); err != nil {

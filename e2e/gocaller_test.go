@@ -244,7 +244,7 @@ func TestACallerWhoseIdentityExpiredDuringTheOutagePicksOnAndRenewsItselfWhenThe
 	f.control = f.startControl()
 	eventually(t, "the identity is renewed", func() bool { return f.lasts(dir) > identity.DefaultLifetime/2 })
 	eventually(t, "the caller follows again", func() bool {
-		return regexp.MustCompile(`caller/batch\s.*current`).MatchString(f.run("subscribers", "hello").stdout)
+		return regexp.MustCompile(`caller/batch\s.*current`).MatchString(f.run("clients", "list", "hello").stdout)
 	})
 
 	c.more(100)

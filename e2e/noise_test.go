@@ -43,7 +43,7 @@ func TestAStartADeployAndAnewStartOfControlWarnOfNothing(t *testing.T) {
 	}
 	f.control = f.startControl()
 	eventually(t, "all are back", func() bool {
-		return strings.Contains(f.run("hosts").stdout, " yes ") && strings.Contains(f.run("gateways").stdout, " yes ") && strings.Contains(f.run("subscribers", "hello").stdout, "caller/batch")
+		return strings.Contains(f.run("hosts").stdout, " yes ") && strings.Contains(f.run("gateways").stdout, " yes ") && strings.Contains(f.run("clients", "list", "hello").stdout, "caller/batch")
 	})
 
 	f.must("deploy", "hello", "--env", "A=c")

@@ -20,7 +20,7 @@ func (p *plant) addProber(name, zone string) *member {
 	return m
 }
 
-// proberStatus is one line of `fairlead probers`.
+// proberStatus is one line of `fairlead cluster probers`.
 type proberStatus struct {
 	Name, Zone               string
 	Connected, Gone, Suspect bool
@@ -31,7 +31,7 @@ type proberStatus struct {
 func (w *world) probers() map[string]proberStatus {
 	w.t.Helper()
 	var all struct{ Probers []proberStatus }
-	out := w.must("probers", "-o", "json").stdout
+	out := w.must("cluster", "probers", "-o", "json").stdout
 	if err := json.Unmarshal([]byte(out), &all); err != nil {
 		w.t.Fatalf("cannot read probers: %v\n%s", err, out)
 	}
@@ -104,7 +104,7 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 
 	probers[1].signal(syscall.SIGSTOP)
 	eventually(t, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Gone })
-	if out := p.must("info").stdout; !strings.Contains(out, "prober p-a2 of zone a has been silent") {
+	if out := p.must("cluster", "info").stdout; !strings.Contains(out, "prober p-a2 of zone a has been silent") {
 		t.Errorf("no alarm names it:\n%s", out)
 	}
 	probers[0].kill()
@@ -115,10 +115,10 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 
 	probers[2].kill()
 	eventually(t, "all healthy ones are unknown, and the alarm names the probers", func() bool {
-		return strings.Contains(p.must("info").stdout, "none of the probers [p-a1 p-a2 p-b1] is heard; 6 of 8 instances are unknown")
+		return strings.Contains(p.must("cluster", "info").stdout, "none of the probers [p-a1 p-a2 p-b1] is heard; 6 of 8 instances are unknown")
 	})
 
-	if out := p.must("history", "plain").stdout; strings.Contains(out, "  ineligible  ") {
+	if out := p.must("health", "history", "plain").stdout; strings.Contains(out, "  ineligible  ") {
 		t.Errorf("the probers were ill, and it left:\n%s", out)
 	}
 
@@ -129,7 +129,7 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 		return by["p-a1"].Targets == 8 && by["p-a2"].Targets == 8 && eligible("plain") == 4 && eligible("asked") == 2
 	})
 
-	if out := p.must("probers").stdout; !strings.Contains(out, "p-b1 is silent") {
+	if out := p.must("cluster", "probers").stdout; !strings.Contains(out, "p-b1 is silent") {
 		t.Errorf("the listing does not say who is silent:\n%s", out)
 	}
 	p.hurt("plain", syscall.SIGUSR2, "refused-to-probers", "refused")

@@ -62,7 +62,7 @@ func TestControlAndRelayKilledForGoodUnderLoadCostNotOneRequest(t *testing.T) {
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
 	eventually(t, "the caller is at the relay", func() bool {
-		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("subscribers", "hello").stdout)
+		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("clients", "list", "hello").stdout)
 	})
 
 	l := f.startLoad("hello", "/", 4)
@@ -105,7 +105,7 @@ func TestARelayThatIsToldToEndSendsItsCallersToAnother(t *testing.T) {
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
 	via := func() string {
-		m := regexp.MustCompile(`caller/batch\S* via (\S+)`).FindStringSubmatch(f.run("subscribers", "hello").stdout)
+		m := regexp.MustCompile(`caller/batch\S* via (\S+)`).FindStringSubmatch(f.run("clients", "list", "hello").stdout)
 		return strings.Join(m, " ")
 	}
 	eventually(t, "the caller is at a relay", func() bool { return via() != "" })

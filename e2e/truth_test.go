@@ -58,7 +58,7 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		return false
 	})
 
-	if out := w.must("history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "gone") {
+	if out := w.must("health", "history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "gone") {
 		t.Errorf("the history does not say that it ended:\n%s", out)
 	}
 	for id, is := range map[string]struct {

@@ -77,7 +77,7 @@ func TestAnInstanceThatFailsAThirdOfItsRequestsIsToldFromItsSiblingsAndWhy(t *te
 			t.Errorf("the explanation does not say %q:\n%s", want, why)
 		}
 	}
-	history := w.must("history", "hello", "--instance", ill.ID).stdout
+	history := w.must("health", "history", "hello", "--instance", ill.ID).stdout
 	degraded, out := strings.Index(history, "failing-some"), strings.Index(history, "failing-callers")
 	if degraded < 0 || out < degraded {
 		t.Errorf("it was not degraded before it was out:\n%s", history)

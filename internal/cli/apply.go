@@ -6,10 +6,12 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -20,21 +22,18 @@ type documentFlag struct {
 
 // read reads all documents and the files that they name: nothing is asked of
 // anybody before all of them can be read.
-func (f documentFlag) read(c *call) ([]described, error) {
+func (f documentFlag) read(c *call) ([]loadedManifest, error) {
 	text, folder, err := f.text(c)
 	if err != nil {
 		return nil, err
 	}
-	all, err := documents(text)
+	all, err := manifest.Parse(text)
 	if err != nil {
 		return nil, err
 	}
-	out := make([]described, 0, len(all))
+	out := make([]loadedManifest, 0, len(all))
 	for _, d := range all {
-		one, err := describe(d, folder)
-		if err == nil {
-			_, err = one.template()
-		}
+		one, err := loadManifest(d, folder)
 		if err != nil {
 			return nil, fmt.Errorf("service %s: %w", d.Metadata.Name, err)
 		}
@@ -101,12 +100,8 @@ type applied struct {
 	*fairleadv1.DeployResponse
 }
 
-func (c *call) apply(cl *client, d described) (applied, error) {
+func (c *call) apply(cl *client, d loadedManifest) (applied, error) {
 	base, err := c.standing(cl, d.Metadata.Name)
-	if err != nil {
-		return applied{}, err
-	}
-	req, err := d.request(base)
 	if err != nil {
 		return applied{}, err
 	}
@@ -115,7 +110,8 @@ func (c *call) apply(cl *client, d described) (applied, error) {
 			return applied{}, err
 		}
 	}
-	resp, err := cl.Deploy(c.ctx, connect.NewRequest(req))
+	d.request.ExpectedGeneration = base.GetGeneration()
+	resp, err := cl.Deploy(c.ctx, connect.NewRequest(d.request))
 	if err != nil {
 		return applied{}, remote(err)
 	}
@@ -141,10 +137,29 @@ func (c *call) followApplied(cl *client, a applied, wait waitFlags) error {
 	return c.follow(cl, following{service: a.service, generation: a.GetGeneration(), verb: "deploy", wait: wait})
 }
 
-// standingOf hides a tombstone: a service that is deleted stands no more.
-func standingOf(s *fairleadv1.Service) *fairleadv1.Service {
-	if s.GetDeleted() {
-		return nil
+// loadedManifest is a manifest and the local executable that it refers to, if any.
+type loadedManifest struct {
+	manifest.Service
+	file    *artifact
+	request *fairleadv1.DeployRequest
+}
+
+// loadManifest resolves a relative executable against dir and builds the deploy request.
+func loadManifest(s manifest.Service, dir string) (loadedManifest, error) {
+	command := s.Command()
+	if len(command) > 0 && strings.Contains(command[0], "/") && !filepath.IsAbs(command[0]) {
+		if command[0] = filepath.Join(dir, command[0]); !strings.Contains(command[0], "/") {
+			command[0] = "./" + command[0]
+		}
 	}
-	return s
+	file, err := localFile(command)
+	if err != nil {
+		return loadedManifest{}, err
+	}
+	digest := ""
+	if file != nil {
+		digest = file.digest
+	}
+	req, err := s.Request(digest)
+	return loadedManifest{s, file, req}, err
 }

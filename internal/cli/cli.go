@@ -19,6 +19,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -32,8 +33,8 @@ const (
 	ExitUnknown     = 4 // too little is known to say
 )
 
-const exitCodes = "Exit codes: 0 done; 1 it failed (a failed deploy leaves the earlier revision serving); " +
-	"2 wrong usage or refused input, nothing was changed; 3 the API cannot be reached; 4 too little is known to say."
+const exitCodes = "Exit codes: 0 success, 1 failure, 2 invalid input (nothing was changed),\n" +
+	"3 API unreachable, 4 inconclusive."
 
 // Env is what a command line runs in.
 type Env struct {
@@ -52,56 +53,77 @@ type commands struct {
 
 	ShowVersion kong.VersionFlag `name:"version" help:"Show the version of this program."`
 
-	Up      upCmd      `cmd:"" group:"roles" help:"Run everything in one process."`
-	Control controlCmd `cmd:"" group:"roles" help:"Run the control plane."`
-	Gateway gatewayCmd `cmd:"" group:"roles" help:"Run a gateway."`
-	Host    hostCmd    `cmd:"" group:"roles" help:"Run a host of instances."`
-	Prober  proberCmd  `cmd:"" group:"roles" help:"Run a prober, which looks at instances."`
-	Agent   agentCmd   `cmd:"" group:"roles" help:"Run an agent: the views that callers pick by, for programs of any language on this machine."`
-	Relay   relayCmd   `cmd:"" group:"roles" help:"Run a relay, which serves views to callers and takes their reports."`
+	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
+	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update services from YAML files."`
+	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
+	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances."`
+	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace a service's instances one at a time."`
+	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`
+	Rollback rollbackCmd `cmd:"" group:"Deploy" help:"Return all traffic to the previous revision."`
+	Retry    retryCmd    `cmd:"" group:"Deploy" help:"Retry a failed deploy, rollback or traffic change."`
+	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
+	Delete   deleteCmd   `cmd:"" group:"Deploy" help:"Stop and delete a service."`
 
-	Deploy      deployCmd      `cmd:"" group:"services" help:"Deploy a service, or a new revision of it."`
-	Apply       applyCmd       `cmd:"" group:"services" help:"Make services what documents say."`
-	Diff        diffCmd        `cmd:"" group:"services" help:"Compare what is wanted with documents; exit with 1 where they differ."`
-	Get         getCmd         `cmd:"" group:"services" help:"Show what is wanted: all services, or one."`
-	Status      statusCmd      `cmd:"" group:"services" help:"Show what is wanted, true, published and running."`
-	Revisions   revisionsCmd   `cmd:"" group:"services" help:"List the revisions of a service."`
-	Scale       scaleCmd       `cmd:"" group:"services" help:"Change the number of instances."`
-	Restart     restartCmd     `cmd:"" group:"services" help:"Replace every instance, one by one."`
-	Traffic     trafficCmd     `cmd:"" group:"services" help:"Divide the traffic among revisions, or move tags."`
-	Rollback    rollbackCmd    `cmd:"" group:"services" help:"Send all traffic to what served before, with its configuration."`
-	Retry       retryCmd       `cmd:"" group:"services" help:"Run a failed deploy, rollback or traffic change again."`
-	Abort       abortCmd       `cmd:"" group:"services" help:"Cancel and undo the operation in progress, or discard a failed release."`
-	Pause       pauseCmd       `cmd:"" group:"services" help:"Have what is in progress hold before its next step."`
-	Resume      resumeCmd      `cmd:"" group:"services" help:"End a pause."`
-	Delete      deleteCmd      `cmd:"" group:"services" help:"Withdraw, stop and forget a service."`
-	Explain     explainCmd     `cmd:"" group:"services" help:"Say what each record and each part of the world says, where they differ, which wins and why, and what to do; of one instance, why it is believed to be what it is."`
-	Instances   instancesCmd   `cmd:"" group:"services" help:"Show what is believed of each instance, since when, and by which rule."`
-	Resolve     resolveCmd     `cmd:"" group:"services" help:"Show the view that callers of a service pick by."`
-	History     historyCmd     `cmd:"" group:"services" help:"Show every change of what was believed of instances, and why."`
-	Drill       drillCmd       `cmd:"" group:"services" help:"Exercise on the running system what is claimed of it."`
-	Routes      routesCmd      `cmd:"" group:"services" help:"Show who may route a service's requests, by which route table or view, and until when each may route otherwise than is in force."`
-	Subscribers subscribersCmd `cmd:"" group:"services" help:"Show who routes by a service's view, by which version, and who is behind."`
-	Propagation propagationCmd `cmd:"" group:"services" help:"Show how soon those who route by a service's view acknowledged its changes, against what is promised."`
-	Flaps       flapsCmd       `cmd:"" group:"services" help:"Show which instances came and went too often, and the changes that earned it."`
-	Contract    contractCmd    `cmd:"" group:"services" help:"How the health of a service's instances is read."`
-	Policy      policyCmd      `cmd:"" group:"services" help:"What an owner decides about a service: the guard, the ramp, zones, who may call."`
-	Guard       guardCmd       `cmd:"" group:"services" help:"Decide about a fraction guard that waits for a person."`
-	Register    registerCmd    `cmd:"" group:"services" help:"Register an instance that nothing watches, and renew its lease until told to end."`
-	External    externalCmd    `cmd:"" group:"services" help:"Services of somebody else's, whose health only their callers tell."`
-	Logs        logsCmd        `cmd:"" group:"services" help:"Show what the instances wrote."`
-	Events      eventsCmd      `cmd:"" group:"services" help:"Show the history of a service."`
+	Get       getCmd       `cmd:"" group:"Inspect" help:"List services, or show one service's configuration."`
+	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show a service's rollout, traffic and instances."`
+	Explain   explainCmd   `cmd:"" group:"Inspect" help:"Diagnose a service or an instance."`
+	Instances instancesCmd `cmd:"" group:"Inspect" help:"List a service's instances and their health."`
+	Resolve   resolveCmd   `cmd:"" group:"Inspect" help:"Show the endpoints that clients route to."`
+	Logs      logsCmd      `cmd:"" group:"Inspect" help:"Print the output of a service's instances."`
+	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
-	Token       tokenCmd       `cmd:"" group:"installation" help:"Tokens by which hosts, gateways, probers, relays and agents join."`
-	Identity    identityCmd    `cmd:"" group:"installation" help:"Identities of callers outside our hosts."`
-	Gateways    gatewaysCmd    `cmd:"" group:"installation" help:"List the known gateways, or retire one."`
-	Hosts       hostsCmd       `cmd:"" group:"installation" help:"List the known hosts, drain one, or retire one."`
-	Probers     probersCmd     `cmd:"" group:"installation" help:"List who looks at instances, and who of them is silent or suspect."`
-	DiffRuntime diffRuntimeCmd `cmd:"" name:"diff-runtime" group:"installation" help:"Compare, row by row, what runs by its authorities' word with the registry; exit with 1 where they differ or one does not answer."`
-	Info        infoCmd        `cmd:"" group:"installation" help:"Show who leads, and what the store guarantees."`
-	Version     versionCmd     `cmd:"" group:"installation" help:"Show the version of this program."`
+	Rollout  rolloutCmd  `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
+	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history, and approve guarded removals."`
+	Contract contractCmd `cmd:"" group:"Manage" help:"Configure and test health checking."`
+	Policy   policyCmd   `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
+	Clients  clientsCmd  `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
+	Source   sourceCmd   `cmd:"" group:"Manage" help:"Register instances that Fairlead does not deploy."`
+	Hosts    hostsCmd    `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
+	Gateways gatewaysCmd `cmd:"" group:"Manage" help:"List and retire gateways."`
+	Cluster  clusterCmd  `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
+	Token    tokenCmd    `cmd:"" group:"Manage" help:"Create tokens for joining the cluster."`
+	Identity identityCmd `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
+	Version  versionCmd  `cmd:"" group:"Manage" help:"Print the version."`
 
-	Reference referenceCmd `cmd:"" hidden:"" help:"Write the reference of the command line."`
+	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
+	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`
+	Gateway gatewayCmd `cmd:"" group:"Run" help:"Run a gateway, which proxies requests to instances."`
+	Host    hostCmd    `cmd:"" group:"Run" help:"Run a host, which starts and supervises instances."`
+	Prober  proberCmd  `cmd:"" group:"Run" help:"Run a prober, which health-checks instances."`
+	Agent   agentCmd   `cmd:"" group:"Run" help:"Run an agent, which serves discovery to local programs."`
+	Relay   relayCmd   `cmd:"" group:"Run" help:"Run a relay, which distributes views to many clients."`
+
+	Reference referenceCmd `cmd:"" hidden:"" help:"Print the CLI reference as Markdown."`
+}
+
+type rolloutCmd struct {
+	History revisionsCmd `cmd:"" help:"List a service's revisions."`
+	Pause   pauseCmd     `cmd:"" help:"Pause a rollout before its next step."`
+	Resume  resumeCmd    `cmd:"" help:"Resume a paused rollout."`
+}
+
+type healthCmd struct {
+	History historyCmd `cmd:"" help:"List changes in the health of a service's instances."`
+	Flaps   flapsCmd   `cmd:"" help:"List flapping and quarantined instances."`
+	Guard   guardCmd   `cmd:"" help:"Accept or decline removals that the fraction guard blocked."`
+}
+
+type clientsCmd struct {
+	List        subscribersCmd `cmd:"" help:"List a service's subscribers and their view versions."`
+	Routes      routesCmd      `cmd:"" help:"Show which revisions each gateway and client can still reach."`
+	Propagation propagationCmd `cmd:"" help:"Compare update latency with the propagation objectives."`
+}
+
+type sourceCmd struct {
+	Register registerCmd    `cmd:"" help:"Register an instance and renew its lease until interrupted."`
+	Static   externalCmd    `cmd:"" help:"Manage services with a fixed list of endpoints."`
+	Diff     diffRuntimeCmd `cmd:"" help:"Compare each source with the registry; exit 1 on a mismatch."`
+}
+
+type clusterCmd struct {
+	Info    infoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
+	Probers probersCmd `cmd:"" help:"List probers and their status."`
+	Drill   drillCmd   `cmd:"" help:"Simulate a failure on the running cluster."`
 }
 
 // call is one running command line.
@@ -126,12 +148,11 @@ func Run(ctx context.Context, env Env) int {
 	exited := -1
 	parser, err := kong.New(&opts,
 		kong.Name("fairlead"),
-		kong.Description("Deploys services, and keeps every caller routed.\n\n"+exitCodes),
 		kong.Vars{"version": thisVersion().String()},
 		kong.Writers(env.Stdout, env.Stderr),
 		kong.Exit(func(code int) { exited = code }),
-		kong.ConfigureHelp(kong.HelpOptions{Compact: true, Summary: true}),
-		kong.ExplicitGroups([]kong.Group{{Key: "services", Title: "Services"}, {Key: "roles", Title: "Roles"}, {Key: "installation", Title: "Installation"}}),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
+		kong.Help(printHelp),
 	)
 	if err != nil {
 		return say(env, err)
@@ -218,7 +239,7 @@ func usageHint(err error, args []string) string {
 		}
 		if words++; words == 2 {
 			i += at + 1
-			return "  the command stands after --: fairlead " + shellWords(args[:i]) + " -- " + shellWords(args[i:])
+			return "  the command stands after --: fairlead " + manifest.ShellQuote(args[:i]) + " -- " + manifest.ShellQuote(args[i:])
 		}
 	}
 	return "Try `fairlead deploy --help`; the command, if you give one, stands after --."

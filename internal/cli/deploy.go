@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -93,7 +94,7 @@ func (cmd *deployCmd) check(c *call) error {
 		return err
 	}
 	if len(cmd.Command) > 0 && !c.dashed() {
-		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, shellWords(cmd.Command)), "the command must stand after --")
+		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, manifest.ShellQuote(cmd.Command)), "the command must stand after --")
 	}
 	if cmd.Instances != nil && *cmd.Instances < 1 {
 		return errcode.New(errcode.Invalid, "give 1 or more", "%d instances cannot be deployed", *cmd.Instances)
@@ -153,7 +154,7 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 		return nil, err
 	}
 	req := &fairleadv1.DeployRequest{
-		Service: cmd.Name, ExpectedGeneration: base.GetGeneration(), Template: templateTo(t), HostNames: hosts,
+		Service: cmd.Name, ExpectedGeneration: base.GetGeneration(), Template: servicepb.TemplateProto(t), HostNames: hosts,
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
 	}
 	if cmd.Instances != nil {
@@ -167,21 +168,8 @@ func desiredOf(s *fairleadv1.Service) *service.Desired {
 	if s == nil {
 		return nil
 	}
-	t := s.GetTemplate()
 	return &service.Desired{
 		Service: s.GetService(), Generation: s.GetGeneration(), Deleted: s.GetDeleted(), HostNames: s.GetHostNames(),
-		Template: service.Template{
-			Command: t.GetCommand(), Artifact: t.GetArtifact(), Env: t.GetEnv(), Dir: t.GetDir(), ReadyPath: t.GetReadyPath(), User: t.GetUser(),
-			Concurrency: int(t.GetConcurrency()), RequestTimeout: t.GetRequestTimeout().AsDuration(), Drain: t.GetDrain().AsDuration(),
-			ReadyTimeout: t.GetReadyTimeout().AsDuration(), Group: t.GetGroup(), Handover: t.GetHandover(), Idempotent: t.GetIdempotent(),
-		},
-	}
-}
-
-func templateTo(t service.Template) *fairleadv1.Template {
-	return &fairleadv1.Template{
-		Command: t.Command, Artifact: t.Artifact, Env: t.Env, Dir: t.Dir, ReadyPath: t.ReadyPath, User: t.User,
-		Concurrency: int32(t.Concurrency), RequestTimeout: durationpb.New(t.RequestTimeout), Drain: durationpb.New(t.Drain),
-		ReadyTimeout: durationpb.New(t.ReadyTimeout), Group: t.Group, Handover: t.Handover, Idempotent: t.Idempotent,
+		Template: servicepb.Template(s.GetTemplate()),
 	}
 }

@@ -28,7 +28,7 @@ type drillControlPlaneCmd struct {
 
 const drillWarning = `For %s control will do nothing: it answers no stream of gateways, callers, relays, hosts and probers, places and replaces nothing, and takes note of no
 failure. What is deployed or edited meanwhile is recorded and done afterwards. Callers route by what they hold, and by their own eyes; an instance that
-dies is not replaced before its host is led again. The API goes on: fairlead drill end ends it at once, and it ends by itself though this command is killed.
+dies is not replaced before its host is led again. The API goes on: fairlead cluster drill end ends it at once, and it ends by itself though this command is killed.
 `
 
 // Run makes the drill, follows it, and exits with 1 where the claim did not hold.

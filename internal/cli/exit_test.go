@@ -59,7 +59,7 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 		{"--version", ExitDone},
 		{"version", ExitDone},
 		{"get", ExitDone},
-		{"info", ExitDone},
+		{"cluster info", ExitDone},
 		{"hosts", ExitDone},
 		{"gateways", ExitDone},
 		{"token create --role host", ExitDone},
@@ -67,17 +67,17 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 		{"deploy hello", ExitDone},
 		{"get hello", ExitDone},
 		{"status hello", ExitDone},
-		{"revisions hello", ExitDone},
+		{"rollout history hello", ExitDone},
 		{"explain hello", ExitDone},
 		{"events hello", ExitDone},
 		{"instances hello", ExitDone},
-		{"history hello", ExitDone},
+		{"health history hello", ExitDone},
 		{"contract get hello", ExitDone},
-		{"flaps hello", ExitDone},
-		{"flaps helo", ExitRefused},
-		{"diff-runtime", ExitDone},
+		{"health flaps hello", ExitDone},
+		{"health flaps helo", ExitRefused},
+		{"source diff", ExitDone},
 		{"instances helo", ExitRefused},
-		{"history helo", ExitRefused},
+		{"health history helo", ExitRefused},
 		{"contract get helo", ExitRefused},
 		{"contract set hello -f /no/such/file", ExitRefused},
 		{"explain hello/01ABD", ExitRefused},
@@ -97,7 +97,7 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 		{"scale helo 2", ExitRefused},
 		{"status helo", ExitRefused},
 		{"explain helo", ExitRefused},
-		{"revisions helo", ExitRefused},
+		{"rollout history helo", ExitRefused},
 		{"events helo", ExitRefused},
 		{"logs helo", ExitRefused},
 		{"delete helo", ExitRefused},
@@ -105,7 +105,7 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 		{"traffic hello LATEST", ExitRefused},
 		{"rollback hello --to hello-00009", ExitRefused},
 		{"abort hello", ExitRefused},
-		{"resume hello", ExitRefused},
+		{"rollout resume hello", ExitRefused},
 		{"apply -f /no/such/file", ExitRefused},
 		{"diff -f /no/such/file", ExitRefused},
 		{"gateways retire nobody", ExitRefused},
@@ -131,17 +131,17 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 
 func TestADifferenceOrALagIsAnExitCode(t *testing.T) {
 	p := newPlaneFor(t)
-	if code, out, _ := p.run("diff-runtime"); code != ExitDone || !strings.Contains(out, "no row differs") {
+	if code, out, _ := p.run("source", "diff"); code != ExitDone || !strings.Contains(out, "no row differs") {
 		t.Errorf("without a difference: exit code %d\n%s", code, out)
 	}
 	p.must(t, "lags", "11s")
-	if code, out, _ := p.run("diff-runtime"); code != ExitFailed || !strings.Contains(out, "11.0 s") {
+	if code, out, _ := p.run("source", "diff"); code != ExitFailed || !strings.Contains(out, "11.0 s") {
 		t.Errorf("a host that does not answer: exit code %d\n%s", code, out)
 	}
 	p.must(t, "lags", "1s")
 	p.must(t, "differs", "hello", "i1")
 	for _, form := range []string{"table", "json"} {
-		if code, out, _ := p.run("diff-runtime", "-o", form); code != ExitFailed || !strings.Contains(out, "held") {
+		if code, out, _ := p.run("source", "diff", "-o", form); code != ExitFailed || !strings.Contains(out, "held") {
 			t.Errorf("with a difference: exit code %d\n%s", code, out)
 		}
 	}
@@ -285,9 +285,9 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 	p.must(t, "automatic", "on")
 	installation := [][2]string{
 		{"version", "go platform version"},
-		{"info", "alarms epoch gatewayUrl guarantee incarnation leading store version"},
+		{"cluster info", "alarms epoch gatewayUrl guarantee incarnation leading store version"},
 		{"hosts", "hosts notes"},
-		{"diff-runtime", "differences observing sources"},
+		{"source diff", "differences observing sources"},
 		{"gateways", "gateways"},
 		{"get", "services"},
 	}
@@ -300,14 +300,14 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 		{"deploy hello --env A=1 -- python3", ended}, // changes, and changes nothing the second time
 		{"get hello", "at by deleted generation hostNames instances paused round service template traffic"},
 		{"status hello", "alarms deleting deployment failedRelease generation health hostNames instances missing needsOperator notes observedGeneration paused pinned refused revisions routes service stops traffic url view viewHolders wantedTraffic warm warmUntil"},
-		{"revisions hello", "revisions"},
+		{"rollout history hello", "revisions"},
 		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},
-		{"routes hello", "callers more plan routers routes service stops unheard view"},
+		{"clients routes hello", "callers more plan routers routes service stops unheard view"},
 		{"instances hello", "guards health instances observing service"},
-		{"history hello", "missing policies transitions"},
+		{"health history hello", "missing policies transitions"},
 		{"contract get hello", "contract declared service"},
-		{"flaps hello", "changes observing quarantines service"},
+		{"health flaps hello", "changes observing quarantines service"},
 		{"rollback hello --to hello-00001 --dry-run", "generation reason revision warm"},
 	}, installation...) {
 		p.answersWith(t, r[0], r[1])

@@ -2,15 +2,12 @@ package cli
 
 import (
 	"fmt"
-	"maps"
-	"slices"
-	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
 
 type getCmd struct {
@@ -49,13 +46,11 @@ func (cmd *getCmd) Run(c *call) error {
 	return nil
 }
 
-const hidden = "(hidden: --show-env shows it)"
-
 // hideEnv is s with the names of its environment and not the values.
 func hideEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	out := proto.CloneOf(s)
 	for k := range out.GetTemplate().GetEnv() {
-		out.Template.Env[k] = hidden
+		out.Template.Env[k] = manifest.Redacted
 	}
 	return out
 }
@@ -89,91 +84,16 @@ func (p *printer) service(s *fairleadv1.Service) {
 	rows := append([][2]string{
 		{"service", s.GetService()},
 		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetBy()), clock(s.GetAt()))},
-	}, serviceRows(s)...)
+	}, manifest.Fields(s)...)
 	if s.GetDeleted() {
 		rows = append(rows, [2]string{"deleted", "it is being torn down"})
 	}
 	if s.GetPaused() {
-		rows = append(rows, [2]string{"paused", "it goes on by: fairlead resume " + s.GetService()})
+		rows = append(rows, [2]string{"paused", "it goes on by: fairlead rollout resume " + s.GetService()})
 	}
 	for _, r := range rows {
 		if r[1] != "" {
 			p.line("%-16s %s", r[0], r[1])
 		}
 	}
-}
-
-// serviceRows are what the document asks for, field by field; one that is
-// empty is not said.
-func serviceRows(s *fairleadv1.Service) [][2]string {
-	t := s.GetTemplate()
-	return [][2]string{
-		{"command", shellWords(t.GetCommand())},
-		{"artifact", t.GetArtifact()},
-		{"env", envText(t.GetEnv())},
-		{"directory", t.GetDir()},
-		{"user", t.GetUser()},
-		{"instances", fmt.Sprint(s.GetInstances())},
-		{"host names", strings.Join(s.GetHostNames(), " ")},
-		{"traffic", targets(s.GetTraffic())},
-		{"request group", t.GetGroup()},
-		{"handover", t.GetHandover()},
-		{"idempotent", zero("every method", !t.GetIdempotent())},
-		{"ready path", t.GetReadyPath()},
-		{"concurrency", zero(fmt.Sprint(t.GetConcurrency()), t.GetConcurrency() == 0)},
-		{"request timeout", limit(t.GetRequestTimeout())},
-		{"drain", limit(t.GetDrain())},
-		{"ready timeout", limit(t.GetReadyTimeout())},
-	}
-}
-
-func limit(d *durationpb.Duration) string { return zero(d.AsDuration().String(), d.AsDuration() == 0) }
-
-func zero(s string, isZero bool) string {
-	if isZero {
-		return ""
-	}
-	return s
-}
-
-func envText(env map[string]string) string {
-	var out []string
-	for _, k := range slices.Sorted(maps.Keys(env)) {
-		if env[k] == hidden {
-			out = append(out, k)
-		} else {
-			out = append(out, k+"="+env[k])
-		}
-	}
-	return strings.Join(out, " ")
-}
-
-func targets(all []*fairleadv1.TrafficTarget) string {
-	var out []string
-	for _, t := range all {
-		text := fmt.Sprintf("%s %d%%", orLatest(t.GetRevision()), t.GetPercent())
-		if t.GetTag() != "" {
-			text += " (tag " + t.GetTag() + ")"
-		}
-		out = append(out, text)
-	}
-	return strings.Join(out, ", ")
-}
-
-func orLatest(revision string) string {
-	if revision == "" {
-		return "latest"
-	}
-	return revision
-}
-
-// shellWords is a command as a shell takes it.
-func shellWords(command []string) string {
-	out := make([]string, len(command))
-	for i, w := range command {
-		if out[i] = w; w == "" || strings.ContainsAny(w, " \t\n'\"\\$`!*?[](){}<>|&;#~") {
-			out[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(out, " ")
 }

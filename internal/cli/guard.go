@@ -62,7 +62,7 @@ func guardDoes(name string, g *fairleadv1.GuardState) string {
 	case g.GetMode() != "hold":
 		return "health is disregarded, and all that count are served (serve-all)"
 	case g.GetDecision() == "":
-		return "what was in rotation stays until a person decides (hold): fairlead guard accept " + name + ", or decline"
+		return "what was in rotation stays until a person decides (hold): fairlead health guard accept " + name + ", or decline"
 	case g.GetDecision() == "accepted":
 		return "health is followed, accepted by " + orDash(g.GetBy())
 	}

@@ -254,7 +254,7 @@ func (c *call) done(cl *client, f following, end *fairleadv1.DeploymentEnd) erro
 		return nil
 	}
 	if f.verb == "pause" {
-		c.out.line("%s is paused: %s", f.service, cmp.Or(end.GetReason(), "nothing is in progress; it goes on by: fairlead resume "+f.service))
+		c.out.line("%s is paused: %s", f.service, cmp.Or(end.GetReason(), "nothing is in progress; it goes on by: fairlead rollout resume "+f.service))
 		return nil
 	}
 	c.out.line("%s", end.GetServing())

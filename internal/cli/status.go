@@ -45,7 +45,7 @@ func (p *printer) status(s *fairleadv1.GetStatusResponse) {
 		p.line("deleting       it is being torn down")
 	}
 	if s.GetPaused() {
-		p.line("%s         it goes on by: fairlead resume %s", p.paint(red, "paused"), s.GetService())
+		p.line("%s         it goes on by: fairlead rollout resume %s", p.paint(red, "paused"), s.GetService())
 	}
 	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
 	if s.GetPinned() != "" {
@@ -60,7 +60,7 @@ func (p *printer) status(s *fairleadv1.GetStatusResponse) {
 		p.line("view           %s, %s", s.GetView(), heldBy(s.GetViewHolders()))
 	}
 	if n := s.GetRefused(); n > 0 {
-		p.line("refused        %d by policy, which may still pick by what they hold: fairlead subscribers %s", n, s.GetService())
+		p.line("refused        %d by policy, which may still pick by what they hold: fairlead clients list %s", n, s.GetService())
 	}
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {

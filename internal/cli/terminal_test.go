@@ -67,7 +67,7 @@ func TestADrillIsNotBegunAtATerminalWhereNobodySaysYes(t *testing.T) {
 	defer func() { os.Stdin = was }()
 	p, drills := newPlaneFor(t), &drillsAtHand{}
 	p.api.Drills = drills
-	code, text := p.atTerminal(t, "drill", "control-plane")
+	code, text := p.atTerminal(t, "cluster", "drill", "control-plane")
 	if code != ExitRefused || !strings.Contains(text, "Begin? Type yes: ") || !strings.Contains(text, "the drill was not begun") {
 		t.Errorf("exit code %d: %s", code, text)
 	}

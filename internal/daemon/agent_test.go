@@ -63,7 +63,7 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	}
 	expired := shortLived(t, data, "batch")
 	control, api := startControl(t, data, anyPort)
-	if code, _, errs := fairlead(t, data, "external", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
 		t.Fatal(errs)
 	}
 	cfg := resolver.Config{StateDir: state, Services: []string{"pay"}, Plane: []string{api}, Identity: callerAt(t, data, "batch"), FirstView: -1}
@@ -124,7 +124,7 @@ func agentOf(o options.Agent) func(context.Context, options.Process) error {
 func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 	data := folder(t)
 	_, api := startControl(t, data, anyPort)
-	if code, _, errs := fairlead(t, data, "external", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
 		t.Fatal(errs)
 	}
 	tokens, socket := filepath.Join(t.TempDir(), "tokens"), filepath.Join(filepath.Dir(data), "a.sock")

@@ -24,7 +24,7 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	relay := run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 	for _, service := range []string{"pay", "mail"} {
-		if code, _, errs := fairlead(t, data, "external", "set", service, "--endpoint", "127.0.0.1:9,z"); code != 0 {
+		if code, _, errs := fairlead(t, data, "source", "static", "set", service, "--endpoint", "127.0.0.1:9,z"); code != 0 {
 			t.Fatal(errs)
 		}
 		says(t, data, "127.0.0.1:9", "resolve", service)

@@ -226,7 +226,7 @@ func (l leaderReader) Alarms(name string) []string {
 	if name == "" {
 		alarms := append(l.Control.Alarms(), l.discovery.Alarms()...)
 		if l.IsAbsent() {
-			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead drill end ends it")
+			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead cluster drill end ends it")
 		} else if !l.Leading() {
 			alarms = append(alarms, standing(l.Leader()))
 		}

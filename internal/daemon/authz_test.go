@@ -144,7 +144,7 @@ func TestAuthorization_Objects(t *testing.T) {
 		return string(request)
 	}
 	lease := fmt.Sprintf(`{"instance": %q}`, c.client("caller/batch").registerInstance())
-	c.cli("external", "set", "pay", "--endpoint", "10.0.0.2:80")
+	c.cli("source", "static", "set", "pay", "--endpoint", "10.0.0.2:80")
 	c.await("the policy of pay is in force", func() bool {
 		c.client("operator/admin").call("control", "SetPolicy",
 			`{"service": "pay", "force": true, "policy": {"allowedCallers": ["caller/batch"]}}`)

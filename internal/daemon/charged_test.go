@@ -12,7 +12,7 @@ func TestCallersOfAZoneThatFailEverywhereAreChargedByWhatTheirResolversTell(t *t
 	data := folder(t)
 	control, api := startControl(t, data, anyPort)
 	ops := "http://" + control.waitFor(`ops http://([0-9.:]+)/`)[1]
-	args := []string{"external", "set", "pay"}
+	args := []string{"source", "static", "set", "pay"}
 	for _, port := range []string{"9", "10", "11"} {
 		args = append(args, "--endpoint", "127.0.0.1:"+port)
 	}

@@ -111,7 +111,7 @@ func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 		dataA: {"leads        yes", "store        postgres", "guarantee    survives a crash and power loss"},
 		dataB: {"leads        no", "store        postgres", "guarantee    survives a crash and power loss", "this control stands by"},
 	} {
-		saysAll(t, mustRun(t, data, "info"), words...)
+		saysAll(t, mustRun(t, data, "cluster", "info"), words...)
 	}
 
 	// By the standby a token is made, and a host joins, and finds the leader.
@@ -159,7 +159,7 @@ func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	if code, out, errs = fairlead(t, dataB, "status", "hello"); code != 0 && !strings.Contains(errs, "known to the leader only") || code == 0 && !strings.Contains(out, "hello") {
 		t.Errorf("exit %d: it should not tell what it does not know\n%s%s", code, out, errs)
 	}
-	if code, out, errs = fairlead(t, dataB, "revisions", "hello"); code != 0 {
+	if code, out, errs = fairlead(t, dataB, "rollout", "history", "hello"); code != 0 {
 		t.Errorf("exit %d: what the store knows needs no leader\n%s%s", code, out, errs)
 	}
 	b.waitFor(`msg=leads .*because="who led handed it over"`)

@@ -96,7 +96,7 @@ func (d *drills) mayLocked(length time.Duration) error {
 	case length < drill.Shortest || length > drill.Longest:
 		return errcode.New(errcode.Invalid, fmt.Sprintf("give --for between %s and %s", drill.Shortest, drill.Longest), "a drill of %s is too short or too long", length)
 	case d.running:
-		return errcode.New(errcode.Conflict, "wait for it, or end it by: fairlead drill end", "a drill is under way")
+		return errcode.New(errcode.Conflict, "wait for it, or end it by: fairlead cluster drill end", "a drill is under way")
 	case !d.c.leader.Leading():
 		return errcode.New(errcode.Unavailable, "", "this control does not lead")
 	}

@@ -76,7 +76,7 @@ func TestRolesAreProcessesOfTheirOwnThatJoinByToken(t *testing.T) {
 	pj := options.Joining{Name: "p-1", Control: []string{api}, Token: token(t, data, "prober")}
 	p := run(t, proberOf(pj), data)
 	ops := p.waitFor("prober is up: p-1 in zone a, ops http://([0-9.:]+)/")[1]
-	says(t, data, "p-1     a     yes ", "probers")
+	says(t, data, "p-1     a     yes ", "cluster", "probers")
 	if err := until(t.Context(), func() bool { code, _ := get(t, "http://"+ops+"/readyz"); return code == 200 }); err != nil {
 		t.Error("a prober that control hears is not ready")
 	}

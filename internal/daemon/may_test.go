@@ -40,7 +40,7 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 		}
 		must("policy", "set", "pay", "-f", policy)
 	}
-	must("external", "set", "pay", "--endpoint", "127.0.0.1:9,z")
+	must("source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z")
 	says(t, data, "127.0.0.1:9", "resolve", "pay")
 	allow("service/web, caller/other")
 
@@ -106,7 +106,7 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 	}
 
 	// It is shut out while it holds a view: it goes on by that, and both sides say so.
-	says(t, data, "caller/batch", "subscribers", "pay")
+	says(t, data, "caller/batch", "clients", "list", "pay")
 	allow("service/web")
 	if err := until(ctx, func() bool { return refused() != "" }); err != nil {
 		t.Error("a caller that holds a view is not told that it is refused")
@@ -114,8 +114,8 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 	if e, err := r.Pick("pay"); err != nil || e.Endpoint().Address != "127.0.0.1:9" {
 		t.Errorf("it picks %v, %v by the view that it held", e, err)
 	}
-	says(t, data, "refused by policy for", "subscribers", "pay")
-	says(t, data, "1 more are refused by its policy, and may still pick by what they hold", "subscribers", "pay")
+	says(t, data, "refused by policy for", "clients", "list", "pay")
+	says(t, data, "1 more are refused by its policy, and may still pick by what they hold", "clients", "list", "pay")
 	if err := until(ctx, func() bool { return refusals.Load() == 2 }); err != nil {
 		t.Errorf("its observer was told of %d refusals", refusals.Load())
 	}

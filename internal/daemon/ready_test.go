@@ -42,7 +42,7 @@ func TestThatTheFilesOfTheStoreWereReplacedUnderControlIsAnAlarm(t *testing.T) {
 	data := folder(t)
 	r := run(t, up(nil), data)
 	r.waitFor(upLine)
-	if _, out, errs := fairlead(t, data, "info"); strings.Contains(out, "alarm") {
+	if _, out, errs := fairlead(t, data, "cluster", "info"); strings.Contains(out, "alarm") {
 		t.Fatalf("an alarm before:\n%s%s", out, errs)
 	}
 	file := filepath.Join(data, dirControl, "store.db")
@@ -52,7 +52,7 @@ func TestThatTheFilesOfTheStoreWereReplacedUnderControlIsAnAlarm(t *testing.T) {
 	if err := os.Rename(file+".other", file); err != nil {
 		t.Fatal(err)
 	}
-	_, out, errs := fairlead(t, data, "info")
+	_, out, errs := fairlead(t, data, "cluster", "info")
 	saysAll(t, out+errs, "alarm", "another file than this process has open", "start it again")
 }
 

@@ -103,9 +103,9 @@ func TestRevoke_OperatorIsNotLockedOut(t *testing.T) {
 	if got := c.client(subject).call("control", "GetInfo", `{}`); got != codes.PermissionDenied {
 		t.Errorf("the revoked credential: %v", got)
 	}
-	c.cli("info") // over the local socket
+	c.cli("cluster", "info") // over the local socket
 	c.await("the credential is replaced", func() bool {
-		code, _, _ := fairlead(t, c.data, "--api", c.address["control"], "info")
+		code, _, _ := fairlead(t, c.data, "--api", c.address["control"], "cluster", "info")
 		return code == 0
 	})
 }
@@ -134,7 +134,7 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 	}
 
 	restore(".")
-	alerted := func() bool { return strings.Contains(c.cli("info"), "caller/stolen") }
+	alerted := func() bool { return strings.Contains(c.cli("cluster", "info"), "caller/stolen") }
 	c.await("control raises an alert", alerted)
 	if !denied("relay") {
 		t.Error("the relay lost the revocation")

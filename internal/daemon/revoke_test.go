@@ -33,7 +33,7 @@ func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 	joining := options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}
 	relay := run(t, relayOf(joining, anyPort), relayData)
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
-	if code, _, errs := fairlead(t, data, "external", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
 		t.Fatal(errs)
 	}
 	says(t, data, "127.0.0.1:9", "resolve", "pay")

@@ -178,7 +178,7 @@ func TestSIGTERMInMidDeployEndsCleanlyAndTheNextUpFinishesTheSameRevision(t *tes
 			if code := deploy.code(); code != 0 {
 				t.Errorf("the deploy was to be seen done: exit %d", code)
 			}
-			out := mustRun(t, data, "revisions", "hello")
+			out := mustRun(t, data, "rollout", "history", "hello")
 			if !strings.Contains(out, "hello-00002") || strings.Contains(out, "hello-00003") {
 				t.Errorf("it was to be finished by the same revision:\n%s", out)
 			}

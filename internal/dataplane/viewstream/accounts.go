@@ -292,7 +292,7 @@ func (s *Server) behindTextLocked(t *topic, now time.Duration) string {
 		text += fmt.Sprintf(" %s (%s)", l.who, l.since.Round(time.Second))
 	}
 	if len(all) > namedBehind {
-		text += " and more: fairlead subscribers names them"
+		text += " and more: fairlead clients list names them"
 	}
 	return text
 }

@@ -81,7 +81,7 @@ func TestAServiceThatOnlyAGatewayRemembersIsExplained(t *testing.T) {
 func TestWhatIsPausedPinnedRefusedOrWarmSaysWhatToDo(t *testing.T) {
 	f := settled()
 	f.Snapshot.Desired.Value.Paused = true
-	says(t, Explain(f), "to do", "it is paused: fairlead resume shop")
+	says(t, Explain(f), "to do", "it is paused: fairlead rollout resume shop")
 
 	f = settled()
 	f.Snapshot.Intent, f.Snapshot.Desired.Value.Instances = "digest of another", 1

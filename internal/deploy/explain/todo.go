@@ -44,7 +44,7 @@ func (e *explainer) perhaps() []string {
 	r, busy := e.current()
 	switch {
 	case e.s.Desired.Value.Paused:
-		out = append(out, "it is paused: fairlead resume "+name+", or end what is in progress: fairlead abort "+name)
+		out = append(out, "it is paused: fairlead rollout resume "+name+", or end what is in progress: fairlead abort "+name)
 	case busy && r.State == saga.Compensating && r.Effects["undo"] != "":
 		out = append(out, fmt.Sprintf("see to what it names (%s); it is tried again by itself at %s, and until it is undone nothing that a gateway may route to is stopped", r.Effects["undo"], e.clock(r.RetryAt)))
 	case busy && r.State == saga.Waiting && r.Kind == service.WorkDeploy:

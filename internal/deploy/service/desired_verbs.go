@@ -116,7 +116,7 @@ func usable(name string, known []Revision) (string, error) {
 	}
 	r, ok := find(known, name)
 	if !ok {
-		return "", naming.Invalidf("list them by: fairlead revisions", "there is no revision %q", name)
+		return "", naming.Invalidf("list them by: fairlead rollout history", "there is no revision %q", name)
 	}
 	switch r.State {
 	case RevisionFailed:
@@ -263,7 +263,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), now.Name)
 		return RollbackChoice{Revision: r.Name, Reason: reason, Warm: r.warm(d)}, nil
 	}
-	return RollbackChoice{}, naming.Invalidf("name one by --to; list them by: fairlead revisions "+d.Service,
+	return RollbackChoice{}, naming.Invalidf("name one by --to; list them by: fairlead rollout history "+d.Service,
 		"no revision that served before %s is known: there is nothing to go back to", now.Name)
 }
 
@@ -271,7 +271,7 @@ func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoi
 	r, ok := find(revs, to)
 	switch {
 	case !ok:
-		return RollbackChoice{}, naming.Invalidf("list them by: fairlead revisions "+d.Service, "there is no revision %q", to)
+		return RollbackChoice{}, naming.Invalidf("list them by: fairlead rollout history "+d.Service, "there is no revision %q", to)
 	case r.State == RevisionPending:
 		return RollbackChoice{}, naming.Invalidf("wait for its deploy, or end it by: fairlead abort "+d.Service, "revision %s is not ready yet: its deploy has not ended", to)
 	case c.alone(to) && d.pinnedTo(to):
@@ -418,7 +418,7 @@ func Pause(d Desired) (Desired, error) {
 		return Desired{}, err
 	}
 	if d.Paused {
-		return Desired{}, naming.Invalidf("go on by: fairlead resume "+d.Service, "service %s is paused already", d.Service)
+		return Desired{}, naming.Invalidf("go on by: fairlead rollout resume "+d.Service, "service %s is paused already", d.Service)
 	}
 	next := d.beside(Author{})
 	next.Paused = true

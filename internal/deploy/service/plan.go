@@ -218,7 +218,7 @@ func (s *Snapshot) HeldAt(r saga.Record) string {
 	case s.Routes.Value.Held():
 		return ""
 	default:
-		return fmt.Sprintf("it is paused before %s; it goes on by: fairlead resume %s", at, s.Service)
+		return fmt.Sprintf("it is paused before %s; it goes on by: fairlead rollout resume %s", at, s.Service)
 	}
 }
 

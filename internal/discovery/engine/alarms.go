@@ -88,7 +88,7 @@ func (t *term) dropped() {
 		}
 		text := ""
 		if missing > 0 {
-			text = fmt.Sprintf("host %s no longer lists %d of %d instances, and does not say why: they stay until another answer says so too; see fairlead diff-runtime", strings.Join(slices.Sorted(maps.Keys(hosts)), ", "), missing, all)
+			text = fmt.Sprintf("host %s no longer lists %d of %d instances, and does not say why: they stay until another answer says so too; see fairlead source diff", strings.Join(slices.Sorted(maps.Keys(hosts)), ", "), missing, all)
 		} else {
 			delete(t.held, name)
 		}

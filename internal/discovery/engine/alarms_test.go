@@ -229,7 +229,7 @@ func TestAHostThatDropsTooMuchAtOnceIsAnAlarmUntilItIsBelievedAgain(t *testing.T
 				t.Errorf("%s: alarms are %q, want %q", c.what, got, c.want)
 			}
 		}
-		text := "host a no longer lists 3 of 4 instances, and does not say why: they stay until another answer says so too; see fairlead diff-runtime"
+		text := "host a no longer lists 3 of 4 instances, and does not say why: they stay until another answer says so too; see fairlead source diff"
 		want := []string{"s alarm " + text, "s alarm over: " + text, "s alarm " + text, "s alarm over: " + text}
 		if d := cmp.Diff(want, r.events()); d != "" {
 			t.Error(d)

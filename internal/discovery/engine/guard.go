@@ -134,7 +134,7 @@ func (s GuardState) told(name string) string {
 	text := fmt.Sprintf("of %s in %s only %d of %d are in rotation by their verdicts", s.Group, cmp.Or(s.Zone, "its small zones"), s.In, s.Counted)
 	switch {
 	case s.Mode == assemble.HoldForPerson && s.Decision == assemble.Undecided:
-		return text + fmt.Sprintf(", and %d stay until a person decides: `fairlead guard accept %s` withdraws what health keeps out, `fairlead guard decline %s` keeps it", s.Served, name, name)
+		return text + fmt.Sprintf(", and %d stay until a person decides: `fairlead health guard accept %s` withdraws what health keeps out, `fairlead health guard decline %s` keeps it", s.Served, name, name)
 	case s.Decision != assemble.Undecided:
 		return text + fmt.Sprintf(", and %d stay: %s by %s", s.Served, s.Decision, cmp.Or(s.By, "somebody"))
 	}
@@ -173,7 +173,7 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 		select { // on disk, or too late
 		case <-written:
 		case <-ctx.Done():
-			err = errcode.New(errcode.Unavailable, "look whether the store answers; `fairlead history "+name+"` shows the decision once it is recorded", "the decision about service %s is in force, and not on disk yet", name)
+			err = errcode.New(errcode.Unavailable, "look whether the store answers; `fairlead health history "+name+"` shows the decision once it is recorded", "the decision about service %s is in force, and not on disk yet", name)
 		}
 	}
 	t.mu.Lock()

@@ -37,7 +37,7 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 			t.Errorf("%d are served, want the 3 that were before", in(first))
 		}
 		alarms := first.ServiceAlarms("s")
-		if len(alarms) != 1 || alarms[0].Kind != AlarmGuard || !strings.Contains(alarms[0].Text, "until a person decides: `fairlead guard accept s`") {
+		if len(alarms) != 1 || alarms[0].Kind != AlarmGuard || !strings.Contains(alarms[0].Text, "until a person decides: `fairlead health guard accept s`") {
 			t.Errorf("alarms are %+v", alarms)
 		}
 		first.stop()

@@ -20,7 +20,7 @@ var (
 		"outcomes": "callers report what becomes of their calls, and the service's profile does not name that, so it counts for nothing: set profile.outcomes to true in its health contract",
 	}
 	missing = map[string]string{
-		"probes": "the service's profile names probes, and none ever came: start a prober in reach of it (`fairlead probers` lists those there are), or set profile.probe to false in its health contract",
+		"probes": "the service's profile names probes, and none ever came: start a prober in reach of it (`fairlead cluster probers` lists those there are), or set profile.probe to false in its health contract",
 		"self":   "the service's profile names what its instances say of themselves, and they never said anything: have them report, or set profile.self to false in its health contract",
 	}
 )

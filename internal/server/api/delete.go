@@ -78,7 +78,7 @@ func (a *API) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv
 		}
 		rev := s.Revision(m.GetRevision())
 		if !rev.Exists() {
-			return errcode.New(errcode.NotFound, "list them by: fairlead revisions "+m.GetService(), "there is no revision %q of service %s", m.GetRevision(), m.GetService())
+			return errcode.New(errcode.NotFound, "list them by: fairlead rollout history "+m.GetService(), "there is no revision %q of service %s", m.GetRevision(), m.GetService())
 		}
 		if why, hint := keptFor(s, w, rev.Value); why != "" {
 			return errcode.New(errcode.Conflict, hint, "revision %s is not deleted: %s", rev.Value.Name, why)

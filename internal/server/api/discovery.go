@@ -162,7 +162,7 @@ func (a *API) ExplainInstance(ctx context.Context, req *connect.Request[fairlead
 	}
 	i := slices.IndexFunc(all, func(s engine.Standing) bool { return s.ID == id })
 	if i < 0 {
-		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists them; `fairlead history "+name+" --instance "+id+"` tells of one that is gone",
+		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists them; `fairlead health history "+name+" --instance "+id+"` tells of one that is gone",
 			"service %s has no instance %q", name, id)
 	}
 	w, err := a.currentWorld(ctx)

@@ -173,7 +173,7 @@ func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *t
 			!slices.Equal(m.GetEvidence(), []string{"probes: 0%", "outcomes: 40%", "self: database degraded by 10%"}) {
 			t.Errorf("explained as %v", m)
 		}
-		if _, err := explain("i9"); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(errcode.HintOf(err), "fairlead history hello --instance i9") {
+		if _, err := explain("i9"); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(errcode.HintOf(err), "fairlead health history hello --instance i9") {
 			t.Errorf("of one that is not there: %v, %q", err, errcode.HintOf(err))
 		}
 	})

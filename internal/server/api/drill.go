@@ -62,7 +62,7 @@ func (a *API) StartDrill(ctx context.Context, req *connect.Request[fairleadv1.St
 func (a *API) GetDrill(context.Context, *connect.Request[fairleadv1.GetDrillRequest]) (*connect.Response[fairleadv1.GetDrillResponse], error) {
 	d := a.drill()
 	if d == nil {
-		return nil, errcode.New(errcode.NotFound, "start one by: fairlead drill control-plane", "this control has made no drill since it was started")
+		return nil, errcode.New(errcode.NotFound, "start one by: fairlead cluster drill control-plane", "this control has made no drill since it was started")
 	}
 	return connect.NewResponse(&fairleadv1.GetDrillResponse{Drill: d}), nil
 }

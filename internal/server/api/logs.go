@@ -33,7 +33,7 @@ func (a *API) StreamLogs(ctx context.Context, req *connect.Request[fairleadv1.St
 	}
 	q.Revision = m.GetRevision()
 	if q.Revision != "" && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Name == q.Revision }) {
-		return errcode.New(errcode.NotFound, "run `fairlead revisions "+q.Service+"`",
+		return errcode.New(errcode.NotFound, "run `fairlead rollout history "+q.Service+"`",
 			"service %s has no revision %q", q.Service, q.Revision)
 	}
 	// Without a filter, earlier failures are omitted: only the requested revisions are relevant.

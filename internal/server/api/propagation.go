@@ -92,7 +92,7 @@ func (a *API) refusedNamed(ctx context.Context, name string) (out []string) {
 		}
 	}
 	if more := int(n) - len(out); more > 0 {
-		out = append(out, fmt.Sprintf("%d callers more are refused by policy and may still pick by what they hold: fairlead subscribers %s", more, name))
+		out = append(out, fmt.Sprintf("%d callers more are refused by policy and may still pick by what they hold: fairlead clients list %s", more, name))
 	}
 	return out
 }

@@ -22,7 +22,7 @@ func (a *API) unwatched(ctx context.Context, c *change) error {
 		return err
 	}
 	if declared {
-		return errcode.New(errcode.Invalid, "choose another name, or take the declaration back first: fairlead external delete "+name,
+		return errcode.New(errcode.Invalid, "choose another name, or take the declaration back first: fairlead source static delete "+name,
 			"service %s is declared as somebody else's: source external is the authority on its endpoints", name)
 	}
 	c.checks = append(c.checks, store.Check{Key: store.Key{Kind: engine.KindExternal, Name: name}})

@@ -79,7 +79,7 @@ func TestAHistoryThatCanBeIsAllowed(t *testing.T) {
 			3 - 1 step | traffic publish: 90% to x-00001, 10% to x-00002 (tag new); acknowledged by 2 of 2 gateways
 			3 - 1 step | traffic record: x-00001 serves 90%, x-00002 serves 10%
 			3 - 0 repair | the routes (no traffic) differ from the catalog (100% to x-00001): published again
-			4 - 1 step | traffic: it is paused before publish; it goes on by: fairlead resume x
+			4 - 1 step | traffic: it is paused before publish; it goes on by: fairlead rollout resume x
 			4 - 1 step | scale place: 1 wanted: 0 added, 0 to stop`,
 	} {
 		if err := historytest.Check(log(t, lines)); err != nil {

@@ -1,11 +1,15 @@
-package cli
+// Package manifest parses YAML service manifests, converts them to deploy requests and compares
+// them with deployed services. docs/reference/manifest.md describes the format.
+package manifest
 
 import (
 	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,9 +19,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// document is a service as a file says it: in the words of Knative's and Cloud
-// Run's Service v1 where they have one, and in a block of our own where not.
-type document struct {
+// Service is a service manifest. It uses the field names of Knative's Service v1; settings that
+// Knative does not have are under "fairlead".
+type Service struct {
 	APIVersion string `json:"apiVersion"`
 	Kind       string `json:"kind"`
 	Metadata   struct {
@@ -94,9 +98,9 @@ func (d *duration) UnmarshalJSON(b []byte) error {
 // apiVersions that a document may name.
 func apiVersions() []string { return []string{"fairlead.dev/v1", "serving.knative.dev/v1"} }
 
-// documents reads all that a file holds, or refuses it whole.
-func documents(text []byte) ([]document, error) {
-	var out []document
+// Parse parses and validates one or more YAML documents. It fails if any of them is invalid.
+func Parse(text []byte) ([]Service, error) {
+	var out []Service
 	names := map[string]bool{} // :: service name → read already
 	for i, part := range parts(text) {
 		d, empty, err := oneDocument(part)
@@ -133,7 +137,7 @@ func parts(text []byte) [][]byte {
 	return append(out, part)
 }
 
-func oneDocument(text []byte) (d document, empty bool, err error) {
+func oneDocument(text []byte) (d Service, empty bool, err error) {
 	raw, err := yaml.YAMLToJSONStrict(text)
 	if err != nil {
 		return d, false, errcode.New(errcode.Invalid, "", "it is not YAML that can be read: %w", err)
@@ -145,8 +149,8 @@ func oneDocument(text []byte) (d document, empty bool, err error) {
 	if err := json.Unmarshal(raw, &tree); err != nil {
 		return d, false, errcode.New(errcode.Invalid, "", "it is not YAML that can be read: %w", err)
 	}
-	if bad := unknownFields("", tree, reflect.TypeFor[document]()); len(bad) > 0 {
-		return d, false, errcode.New(errcode.Invalid, "docs/reference/service-document.md lists the fields that there are; remove what is not meant for Fairlead", "unknown field %s", strings.Join(bad, ", "))
+	if bad := unknownFields("", tree, reflect.TypeFor[Service]()); len(bad) > 0 {
+		return d, false, errcode.New(errcode.Invalid, "docs/reference/manifest.md lists the fields that there are; remove what is not meant for Fairlead", "unknown field %s", strings.Join(bad, ", "))
 	}
 	if err := json.Unmarshal(raw, &d); err != nil {
 		return d, false, mistyped(err)
@@ -197,7 +201,7 @@ func unknownFields(path string, tree any, t reflect.Type) []string {
 			return nil // of another type altogether: said when it is decoded
 		}
 		fields := fieldsOf(t)
-		for _, name := range sorted(v) {
+		for _, name := range slices.Sorted(maps.Keys(v)) {
 			at := strings.TrimPrefix(path+"."+name, ".")
 			field, known := fields[name]
 			if !known {
@@ -221,7 +225,7 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 
 // check refuses what the words cannot mean; what the service may not be is
 // refused by the rules of every deploy.
-func (d document) check() error {
+func (d Service) check() error {
 	versions := apiVersions()
 	if d.APIVersion != versions[0] && d.APIVersion != versions[1] {
 		return errcode.New(errcode.Invalid, "say apiVersion: "+versions[0], "apiVersion %q is not known", d.APIVersion)
@@ -238,10 +242,6 @@ func (d document) check() error {
 	if d.Fairlead.Instances < 0 {
 		return errcode.New(errcode.Invalid, "leave it out to keep the number", "%d instances cannot be run", d.Fairlead.Instances)
 	}
-	return d.checkTraffic()
-}
-
-func (d document) checkTraffic() error {
 	for _, t := range d.Spec.Traffic {
 		if t.LatestRevision == (t.RevisionName != "") {
 			return errcode.New(errcode.Invalid, "", "each entry of spec.traffic takes either latestRevision: true or a revisionName")

@@ -1,12 +1,51 @@
 package cli
 
 import (
+	_ "embed"
 	"fmt"
 	"io"
 	"strings"
 
 	"github.com/alecthomas/kong"
 )
+
+//go:embed examples.txt
+var allExamples string
+
+// examples returns the example lines for a command and its subcommands.
+func examples(n *kong.Node) (text string) {
+	for line := range strings.Lines(allExamples) {
+		if strings.HasPrefix(strings.TrimSpace(line)+" ", n.FullPath()+" ") {
+			text += "    " + line
+		}
+	}
+	return text
+}
+
+// printHelp prints a command's help with examples, or a one-screen overview of all commands.
+func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
+	w := ctx.Stdout
+	if n := ctx.Selected(); n != nil {
+		err := kong.DefaultHelpPrinter(options, ctx)
+		fmt.Fprint(w, "\nExamples:\n", examples(n))
+		return err
+	}
+	fmt.Fprintln(w, "Fairlead deploys services and routes clients to their healthy instances.")
+	fmt.Fprintln(w, "Usage: fairlead [--api ADDR] [--data DIR] [-o table|json|yaml] COMMAND")
+	group := ""
+	for _, n := range ctx.Model.Children {
+		if n.Hidden {
+			continue
+		}
+		if n.Group.Title != group {
+			group = n.Group.Title
+			fmt.Fprintf(w, "\n%s:\n", group)
+		}
+		fmt.Fprintf(w, "  %-11s%s\n", n.Name, n.Help)
+	}
+	_, err := fmt.Fprintf(w, "\nRun `fairlead COMMAND --help` for flags and examples.\n%s\n", exitCodes)
+	return err
+}
 
 // referenceCmd writes the reference of the command line in Markdown, from the
 // same list that is parsed.
@@ -26,6 +65,7 @@ func (cmd *referenceCmd) Run(c *call, k *kong.Kong) error {
 
 func writeCommand(w io.Writer, n *kong.Node) {
 	fmt.Fprintf(w, "\n## fairlead %s\n\n%s\n\n", strings.TrimPrefix(n.FullPath(), "fairlead "), n.Help)
+	fmt.Fprintln(w, examples(n))
 	for _, a := range n.Positional {
 		fmt.Fprintf(w, "- `%s`: %s\n", a.Summary(), expanded(a.Help, a.Default))
 	}

@@ -1,8 +1,12 @@
-package cli
+package manifest
 
 import (
+	"errors"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 const least = "apiVersion: fairlead.dev/v1\nkind: Service\nmetadata: {name: hello}\nspec: {template: {spec: {containers: [{command: [python3]}]}}}\n"
@@ -32,12 +36,12 @@ func TestADocumentIsRefusedByTheNameOfWhatIsWrong(t *testing.T) {
 		"nothing":                    {"---\n# nothing\n---\n", "no document"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := documents([]byte(c.text))
+			got, err := Parse([]byte(c.text))
 			if err == nil || !strings.Contains(err.Error(), c.why) || got != nil {
 				t.Errorf("got %v, %v; want a refusal with %q", got, err, c.why)
 			}
-			if err != nil && exitCode(err) != ExitRefused {
-				t.Errorf("exit code %d", exitCode(err))
+			if err != nil && !invalid(err) {
+				t.Errorf("error %v is not an input error", err)
 			}
 		})
 	}
@@ -45,11 +49,11 @@ func TestADocumentIsRefusedByTheNameOfWhatIsWrong(t *testing.T) {
 
 func TestDocumentsAreReadOneByOneWhateverStandsBetweenThem(t *testing.T) {
 	text := "# first\n---\n" + least + "---   \n" + strings.Replace(least, "hello", "other", 1) + "--- # the end\n"
-	got, err := documents([]byte(text))
+	got, err := Parse([]byte(text))
 	if err != nil || len(got) != 2 || got[1].Metadata.Name != "other" {
 		t.Errorf("got %v, %v", got, err)
 	}
-	crlf, err := documents([]byte(strings.ReplaceAll(text, "\n", "\r\n")))
+	crlf, err := Parse([]byte(strings.ReplaceAll(text, "\n", "\r\n")))
 	if err != nil || len(crlf) != 2 {
 		t.Errorf("with other ends of lines: %v, %v", crlf, err)
 	}
@@ -62,17 +66,22 @@ func FuzzDocuments(f *testing.F) {
 	f.Add([]byte(least + "---\nfairlead: {drain: 30s}\n"))
 	f.Add([]byte("&a [*a]"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		all, err := documents(text)
-		if err != nil && exitCode(err) != ExitRefused {
-			t.Errorf("refused with exit code %d: %v", exitCode(err), err)
+		all, err := Parse(text)
+		if err != nil && !invalid(err) {
+			t.Errorf("error %v is not an input error", err)
 		}
 		for _, d := range all {
 			if d.Metadata.Name == "" || len(d.Spec.Template.Spec.Containers) != 1 {
 				t.Errorf("read %+v", d)
 			}
-			if _, err := (described{document: d}).template(); err != nil && exitCode(err) != ExitRefused {
-				t.Errorf("refused with exit code %d: %v", exitCode(err), err)
+			if _, err := d.Request(""); err != nil && !invalid(err) {
+				t.Errorf("error %v is not an input error", err)
 			}
 		}
 	})
+}
+
+func invalid(err error) bool {
+	var input *naming.InputError
+	return errors.As(err, &input) || errcode.CodeOf(err) == errcode.Invalid
 }

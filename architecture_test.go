@@ -1,0 +1,180 @@
+// Package architecture checks the repository's import rules and documentation coverage.
+package architecture
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const module = "github.com/fairlead-platform/fairlead/"
+
+// forbidden lists, for each subtree, the subtrees that its non-test code must not depend on,
+// directly or indirectly. The "internal/" prefix is omitted. Every subtree must have an entry.
+var forbidden = map[string]string{
+	"view":      "api platform model dataplane resolver discovery deploy server daemon cli",
+	"platform":  "model dataplane resolver discovery deploy server daemon cli",
+	"model":     "platform/store dataplane resolver discovery deploy server daemon cli",
+	"dataplane": "platform/store discovery deploy server daemon cli",
+	"resolver":  "platform/store discovery deploy server daemon cli",
+	"discovery": "dataplane resolver deploy server daemon cli",
+	"deploy":    "dataplane resolver discovery server daemon cli",
+	"server":    "daemon cli",
+	"daemon":    "cli",
+	"cli":       "platform/store server",
+
+	"api": "", "cmd": "", "e2e": "", "examples": "", "scripts": "", "testutil": "",
+}
+
+// pure packages hold the core rules. They depend on no third-party module.
+var pure = []string{
+	"view", "model/routetable", "model/routing", "model/slo", "model/workload",
+	"deploy/saga", "deploy/service", "deploy/explain",
+	"discovery/assemble", "discovery/eligibility", "discovery/registry",
+	"dataplane/admission", "dataplane/gateway/dispatch", "dataplane/outlier", "dataplane/viewcache",
+}
+
+type goPackage struct {
+	ImportPath, Dir, Doc                     string
+	Deps, GoFiles, TestGoFiles, XTestGoFiles []string
+}
+
+func shortName(importPath string) string {
+	return strings.TrimPrefix(strings.TrimPrefix(importPath, module), "internal/")
+}
+
+func listPackages(t *testing.T) (all []goPackage) {
+	t.Helper()
+	out, err := exec.Command("go", "list", "-tags=integration,slow,privileged",
+		"-json=ImportPath,Dir,Doc,Deps,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
+	if err != nil {
+		t.Fatalf("cannot list packages: %v", err)
+	}
+	for dec := json.NewDecoder(strings.NewReader(string(out))); dec.More(); {
+		var p goPackage
+		if err := dec.Decode(&p); err != nil {
+			t.Fatal(err)
+		}
+		if p.ImportPath+"/" != module {
+			all = append(all, p)
+		}
+		// Reading the directory invalidates the cached test result when a file changes.
+		if _, err := os.ReadDir(p.Dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return all
+}
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	b, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+func (p goPackage) testSource(t *testing.T) (text string) {
+	for _, f := range slices.Concat(p.TestGoFiles, p.XTestGoFiles) {
+		text += readFile(t, filepath.Join(p.Dir, f))
+	}
+	return text
+}
+
+func TestImportRules(t *testing.T) {
+	purePackages := 0
+	for _, p := range listPackages(t) {
+		name := shortName(p.ImportPath)
+		area, _, _ := strings.Cut(name, "/")
+		rule, ok := forbidden[area]
+		if !ok {
+			t.Errorf("%s has no import rule", name)
+		}
+		if area != "testutil" && !strings.HasSuffix(name, "test") {
+			rule += " testutil"
+		}
+		isPure := slices.Contains(pure, name)
+		if isPure {
+			purePackages++
+		}
+		for _, dep := range p.Deps {
+			if !strings.HasPrefix(dep, module) {
+				if domain, _, _ := strings.Cut(dep, "/"); isPure && strings.Contains(domain, ".") {
+					t.Errorf("pure package %s depends on %s", name, dep)
+					break
+				}
+				continue
+			}
+			for subtree := range strings.FieldsSeq(rule) {
+				if strings.HasPrefix(shortName(dep)+"/", subtree+"/") {
+					t.Errorf("%s must not depend on %s", name, shortName(dep))
+				}
+			}
+		}
+	}
+	if purePackages != len(pure) {
+		t.Errorf("found %d pure packages, want %d", purePackages, len(pure))
+	}
+}
+
+func TestPackagesAreDocumented(t *testing.T) {
+	architecture := readFile(t, "ARCHITECTURE.md")
+	for _, p := range listPackages(t) {
+		name := shortName(p.ImportPath)
+		if strings.HasPrefix(name, "api/") || len(p.GoFiles) == 0 {
+			continue
+		}
+		if p.Doc == "" {
+			t.Errorf("%s has no package comment", name)
+		}
+		listed := regexp.MustCompile("[`/]" + path.Base(name) + "`").MatchString(architecture)
+		if !listed && !strings.Contains(name, "test") {
+			t.Errorf("ARCHITECTURE.md does not list %s", name)
+		}
+	}
+}
+
+func TestNoSkippedTests(t *testing.T) {
+	skip := regexp.MustCompile(`\b[tf]\.Skip`)
+	for _, p := range listPackages(t) {
+		if skip.MatchString(p.testSource(t)) {
+			t.Errorf("%s skips a test: use a tier's build tag instead", p.ImportPath)
+		}
+	}
+}
+
+// TestDocReferences checks that the tests, packages and links in the documentation exist.
+func TestDocReferences(t *testing.T) {
+	testName := regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w+`)
+	repoPath := regexp.MustCompile("`((?:internal|docs)/[\\w/.-]+)`")
+	link := regexp.MustCompile(`\]\(([\w/.-]+)[#)]`)
+	source := readFile(t, "architecture_test.go")
+	for _, p := range listPackages(t) {
+		source += p.testSource(t)
+	}
+	for _, pattern := range []string{"*.md", "*/*.md", "docs/*/*.md"} {
+		files, _ := filepath.Glob(pattern)
+		for _, file := range files {
+			text := readFile(t, file)
+			for _, name := range testName.FindAllString(text, -1) {
+				if !strings.Contains(source, "func "+name+"(") {
+					t.Errorf("%s refers to unknown test %s", file, name)
+				}
+			}
+			for re, dir := range map[*regexp.Regexp]string{repoPath: ".", link: filepath.Dir(file)} {
+				for _, m := range re.FindAllStringSubmatch(text, -1) {
+					if _, err := os.Stat(filepath.Join(dir, m[1])); err != nil {
+						t.Errorf("%s refers to missing file %s", file, m[1])
+					}
+				}
+			}
+		}
+	}
+}
