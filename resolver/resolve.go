@@ -72,8 +72,6 @@ type Status struct {
 	Until    time.Time
 	// Services by name.
 	Services []ServiceStatus
-	// Missing are features of views that the plane relies on and this library lacks.
-	Missing []string
 	// RefusedViews were not taken: lower ones, and such as did not fit what is held.
 	RefusedViews uint64
 	// Reported and Dropped count rows of outcomes: one is of one endpoint and second.
@@ -128,7 +126,7 @@ type ServiceStatus struct {
 func (r *Resolver) Status() Status {
 	v := r.views.Status()
 	s := Status{
-		Connected: v.Connected, Plane: v.Control, Age: v.Age, Missing: v.Missing, RefusedViews: v.Refusals, DroppedEvents: r.untold.Load(), KeepError: v.KeepError, Notes: v.Notes,
+		Connected: v.Connected, Plane: v.Control, Age: v.Age, RefusedViews: v.Refusals, DroppedEvents: r.untold.Load(), KeepError: v.KeepError, Notes: v.Notes,
 		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.views.Panics.Count(), LastPanic: r.views.Panics.Last(),
 	}
 	if r.identity != nil {

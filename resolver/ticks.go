@@ -5,6 +5,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,7 +20,7 @@ const (
 
 func (r *Resolver) clock() time.Duration { return time.Since(r.began) }
 
-func (r *Resolver) stirred() { signal(r.stir) }
+func (r *Resolver) stirred() { notify.Signal(r.stir) }
 
 // see has a view picked by that came into force.
 func (r *Resolver) see(v *view.Service) {
@@ -66,12 +67,5 @@ func (r *Resolver) tell(rows []*pb.OutcomeRow) {
 			r.drop(n)
 		}
 		rows = rows[n:]
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

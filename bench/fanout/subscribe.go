@@ -59,7 +59,7 @@ func subscribeOurs(address string, z size) {
 		if err != nil {
 			return err
 		}
-		hello := &pb.SubscribeHello{Name: name, Session: "s", Library: "bench 1", Features: []string{"out", "marks", "shed", "zones", "tags", "shares", "beats", "several"}}
+		hello := &pb.SubscribeHello{Name: name, Session: "s", Library: "bench 1"}
 		if err := stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}}); err != nil {
 			return err
 		}

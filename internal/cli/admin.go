@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -67,9 +66,6 @@ func (cmd *gatewaysListCmd) Run(c *call) error {
 	for _, g := range resp.Msg.GetGateways() {
 		for _, r := range g.GetRefused() {
 			c.out.line("%s refuses %s", g.GetName(), r)
-		}
-		if len(g.GetViewsMissing()) > 0 {
-			c.out.line("%s is too old for what views mean by %s", g.GetName(), strings.Join(g.GetViewsMissing(), ", "))
 		}
 		if g.GetKeepError() != "" {
 			c.out.line("%s cannot keep what it serves: %s", g.GetName(), g.GetKeepError())

@@ -82,9 +82,6 @@ func (c *call) tellSubscribers(all []*fairleadv1.SubscriberRow) {
 		if s.GetUntil() != "" {
 			notes = append(notes, "may pick by it until "+s.GetUntil())
 		}
-		if len(s.GetMissing()) > 0 {
-			notes = append(notes, "does not know "+strings.Join(s.GetMissing(), ", "))
-		}
 		rows = append(rows, []string{
 			who, cmp.Or(s.GetVersion(), "none yet"), behind(s.GetBehind(), s.GetVersion() != ""), spanOf(s.GetSilent()),
 			cmp.Or(s.GetLibrary(), "-"), cmp.Or(s.GetRoutes(), "-"), strings.Join(notes, "; "),

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,7 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
@@ -94,12 +92,12 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	g.holder, err = routeclient.Open(routeclient.Config{
 		Name: cfg.name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), PollAddress: g.gateway.PollAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(folder, "routes"), Controls: cfg.controls,
-		Dial: toControl(g.keys, cfg.controls), OnApply: g.tables.apply, Polled: g.gateway.Polled, Waiting: g.gateway.Waiting, Refuse: gateway.RefuseRoute, Log: p.log,
+		Dial: toControl(g.keys, cfg.controls), Polled: g.gateway.Polled, Waiting: g.gateway.Waiting, Refuse: gateway.RefuseRoute, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
-	g.tables.held = g.holder
+	g.tables.Client = g.holder
 	leader := func() string { return g.holder.Status().Control }
 	g.views.Client, err = viewclient.Open(viewclient.Config{
 		Name: cfg.name, Session: session, Library: "fairlead gateway " + p.Version, Folder: filepath.Join(folder, "views"),
@@ -207,37 +205,8 @@ func (g *gatewayRole) stop(goodbye bool) error {
 // kept in.
 type lateViews struct{ *viewclient.Client }
 
-// tables joins the holder, which tells of a table by one function given at its
-// making, with the gateway, which is made before it.
-type tables struct {
-	held *routeclient.Client
-
-	mu sync.Mutex
-	f  func(*routetable.Table) // nil until the gateway runs
-}
-
-// Table in force.
-func (t *tables) Table() *routetable.Table { return t.held.Table() }
-
-// OnChange has f called with each later table.
-func (t *tables) OnChange(f func(*routetable.Table)) (cancel func()) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.f = f
-	return func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.f = nil
-	}
-}
-
-func (t *tables) apply(table *routetable.Table) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.f != nil {
-		t.f(table)
-	}
-}
+// tables is filled in after the gateway is created, because the route client calls the gateway.
+type tables struct{ *routeclient.Client }
 
 // Gateway runs a gateway as a process of its own.
 func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {

@@ -41,8 +41,7 @@ func (p *Plane) take(m *pb.ReportOutcomesRequest) {
 		o.Zone, o.Revision = m.GetZone(), m.GetRevision()
 		p.outcomes[r.GetInstance()] = o
 	}
-	close(p.changed)
-	p.changed = make(chan struct{})
+	p.changed.Notify()
 }
 
 // Outcomes that were reported, by instance.
@@ -57,7 +56,7 @@ func (p *Plane) Outcomes() map[string]Outcomes {
 func (p *Plane) AwaitOutcomes(ctx context.Context, ok func(map[string]Outcomes) bool) error {
 	for {
 		p.mu.Lock()
-		changed, got := p.changed, maps.Clone(p.outcomes)
+		changed, got := p.changed.Wait(), maps.Clone(p.outcomes)
 		p.mu.Unlock()
 		if ok(got) {
 			return nil

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -41,7 +42,7 @@ type Plane struct {
 	services map[string]*view.Service // :: service → as it was set last
 	running  *server                  // nil: stopped
 	outcomes map[string]Outcomes      // :: instance → since the plane began
-	changed  chan struct{}            // closed when outcomes change
+	changed  notify.Broadcast         // of outcomes
 }
 
 // Outcomes are what callers reported of one instance.
@@ -72,7 +73,7 @@ func Start() (*Plane, error) {
 		return nil, fmt.Errorf("cannot start a plane: %w", err)
 	}
 	p := &Plane{
-		dir: dir, services: map[string]*view.Service{}, outcomes: map[string]Outcomes{}, changed: make(chan struct{}),
+		dir: dir, services: map[string]*view.Service{}, outcomes: map[string]Outcomes{},
 		epoch: view.Epoch{Incarnation: rand.Text()}, address: "127.0.0.1:0",
 	}
 	if err = p.identify(); err == nil {

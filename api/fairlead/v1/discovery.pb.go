@@ -2840,8 +2840,6 @@ type SubscriberRow struct {
 	Silent *durationpb.Duration `protobuf:"bytes,9,opt,name=silent,proto3" json:"silent,omitempty"`
 	// Objection says why it picks by something else than was sent.
 	Objection string `protobuf:"bytes,10,opt,name=objection,proto3" json:"objection,omitempty"`
-	// Missing are features of views that it does not know.
-	Missing []string `protobuf:"bytes,11,rep,name=missing,proto3" json:"missing,omitempty"`
 	// Routes is the version of the route table that a gateway serves; others have
 	// none.
 	Routes string `protobuf:"bytes,12,opt,name=routes,proto3" json:"routes,omitempty"`
@@ -2954,13 +2952,6 @@ func (x *SubscriberRow) GetObjection() string {
 		return x.Objection
 	}
 	return ""
-}
-
-func (x *SubscriberRow) GetMissing() []string {
-	if x != nil {
-		return x.Missing
-	}
-	return nil
 }
 
 func (x *SubscriberRow) GetRoutes() string {
@@ -5542,7 +5533,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vHeldVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x18\n" +
 	"\aholders\x18\x02 \x01(\x05R\aholders\x121\n" +
-	"\x06behind\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"\xce\x03\n" +
+	"\x06behind\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"\xb4\x03\n" +
 	"\rSubscriberRow\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -5554,8 +5545,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06behind\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06behind\x121\n" +
 	"\x06silent\x18\t \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x1c\n" +
 	"\tobjection\x18\n" +
-	" \x01(\tR\tobjection\x12\x18\n" +
-	"\amissing\x18\v \x03(\tR\amissing\x12\x16\n" +
+	" \x01(\tR\tobjection\x12\x16\n" +
 	"\x06routes\x18\f \x01(\tR\x06routes\x12\x16\n" +
 	"\x06stands\x18\r \x01(\tR\x06stands\x12\x14\n" +
 	"\x05until\x18\x0e \x01(\tR\x05until\x123\n" +

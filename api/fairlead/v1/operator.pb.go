@@ -4404,10 +4404,8 @@ type GatewayStatus struct {
 	ViewsBehind int32 `protobuf:"varint,11,opt,name=views_behind,json=viewsBehind,proto3" json:"views_behind,omitempty"`
 	// Whether it is sent views now.
 	ViewsConnected bool `protobuf:"varint,12,opt,name=views_connected,json=viewsConnected,proto3" json:"views_connected,omitempty"`
-	// Features of views that its program is too old for.
-	ViewsMissing  []string `protobuf:"bytes,13,rep,name=views_missing,json=viewsMissing,proto3" json:"views_missing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GatewayStatus) Reset() {
@@ -4522,13 +4520,6 @@ func (x *GatewayStatus) GetViewsConnected() bool {
 		return x.ViewsConnected
 	}
 	return false
-}
-
-func (x *GatewayStatus) GetViewsMissing() []string {
-	if x != nil {
-		return x.ViewsMissing
-	}
-	return nil
 }
 
 type RetireGatewayRequest struct {
@@ -5560,7 +5551,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"expires_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAt\"\x15\n" +
 	"\x13ListGatewaysRequest\"N\n" +
 	"\x14ListGatewaysResponse\x126\n" +
-	"\bgateways\x18\x01 \x03(\v2\x1a.fairlead.v1.GatewayStatusR\bgateways\"\xac\x03\n" +
+	"\bgateways\x18\x01 \x03(\v2\x1a.fairlead.v1.GatewayStatusR\bgateways\"\x87\x03\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x16\n" +
@@ -5575,8 +5566,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05views\x18\n" +
 	" \x01(\x05R\x05views\x12!\n" +
 	"\fviews_behind\x18\v \x01(\x05R\vviewsBehind\x12'\n" +
-	"\x0fviews_connected\x18\f \x01(\bR\x0eviewsConnected\x12#\n" +
-	"\rviews_missing\x18\r \x03(\tR\fviewsMissing\"*\n" +
+	"\x0fviews_connected\x18\f \x01(\bR\x0eviewsConnected\"*\n" +
 	"\x14RetireGatewayRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x17\n" +
 	"\x15RetireGatewayResponse\"'\n" +

@@ -506,7 +506,7 @@ type FollowBeat struct {
 	ShedMs uint32 `protobuf:"varint,3,opt,name=shed_ms,json=shedMs,proto3" json:"shed_ms,omitempty"`
 	// Next is within how many milliseconds the following beat comes at the
 	// latest, and how often one is expected in return; 0 is one second. Only who
-	// serves views says it, to who knows the feature "beats".
+	// serves views says it.
 	NextMs uint32 `protobuf:"varint,4,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`
 	// Age of what is sent here: how long ago a relay heard control. Only relays
 	// that do not hear it say one.
@@ -1212,9 +1212,6 @@ type SubscribeHello struct {
 	Session string `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
 	// Library and version of the subscriber.
 	Library string `protobuf:"bytes,3,opt,name=library,proto3" json:"library,omitempty"`
-	// Features of views and of the stream that it knows: "out", "marks", "shed",
-	// "zones", "tags", "shares", "beats", "several".
-	Features []string `protobuf:"bytes,4,rep,name=features,proto3" json:"features,omitempty"`
 	// Away is what became of calls since the stream before it ended; absent is
 	// not known.
 	Away *AwayReport `protobuf:"bytes,6,opt,name=away,proto3" json:"away,omitempty"`
@@ -1277,13 +1274,6 @@ func (x *SubscribeHello) GetLibrary() string {
 		return x.Library
 	}
 	return ""
-}
-
-func (x *SubscribeHello) GetFeatures() []string {
-	if x != nil {
-		return x.Features
-	}
-	return nil
 }
 
 func (x *SubscribeHello) GetAway() *AwayReport {
@@ -1762,7 +1752,7 @@ type SubscribeResponse_Doors struct {
 }
 
 type SubscribeResponse_Changes struct {
-	// Changes are said to who knows the feature "several".
+	// Changes batches the changes of several services.
 	Changes *ViewChanges `protobuf:"bytes,11,opt,name=changes,proto3,oneof"`
 }
 
@@ -1919,10 +1909,6 @@ type SubscribeWelcome struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Epoch  *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Region string                 `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
-	// Missing are features that views here rely on and the subscriber did not
-	// say: it is sent them all the same, and must not believe that it picks as
-	// they mean.
-	Missing []string `protobuf:"bytes,3,rep,name=missing,proto3" json:"missing,omitempty"`
 	// Age of what is sent here: how long ago a relay heard control.
 	Age           *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
 	Doors         *Doors               `protobuf:"bytes,11,opt,name=doors,proto3" json:"doors,omitempty"`
@@ -1972,13 +1958,6 @@ func (x *SubscribeWelcome) GetRegion() string {
 		return x.Region
 	}
 	return ""
-}
-
-func (x *SubscribeWelcome) GetMissing() []string {
-	if x != nil {
-		return x.Missing
-	}
-	return nil
 }
 
 func (x *SubscribeWelcome) GetAge() *durationpb.Duration {
@@ -2722,8 +2701,6 @@ type RosterEntry struct {
 	// Silent is how long nothing was heard of it.
 	SilentMs  uint64 `protobuf:"varint,8,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
 	Objection string `protobuf:"bytes,9,opt,name=objection,proto3" json:"objection,omitempty"`
-	// Missing are features that it does not know.
-	Missing []string `protobuf:"bytes,10,rep,name=missing,proto3" json:"missing,omitempty"`
 	// Refused is for how long the service's policy has refused it; zero: it does not.
 	RefusedMs uint64 `protobuf:"varint,11,opt,name=refused_ms,json=refusedMs,proto3" json:"refused_ms,omitempty"`
 	// Away is what it said of its calls before it came; absent is nothing.
@@ -2825,13 +2802,6 @@ func (x *RosterEntry) GetObjection() string {
 		return x.Objection
 	}
 	return ""
-}
-
-func (x *RosterEntry) GetMissing() []string {
-	if x != nil {
-		return x.Missing
-	}
-	return nil
 }
 
 func (x *RosterEntry) GetRefusedMs() uint64 {
@@ -3110,12 +3080,11 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RelayState\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12 \n" +
-	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\"\xeb\x01\n" +
+	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\"\xcf\x01\n" +
 	"\x0eSubscribeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12\x18\n" +
-	"\alibrary\x18\x03 \x01(\tR\alibrary\x12\x1a\n" +
-	"\bfeatures\x18\x04 \x03(\tR\bfeatures\x12+\n" +
+	"\alibrary\x18\x03 \x01(\tR\alibrary\x12+\n" +
 	"\x04away\x18\x06 \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\x12#\n" +
 	"\rholds_nothing\x18\n" +
 	" \x01(\bR\fholdsNothing\x12#\n" +
@@ -3161,11 +3130,10 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"population\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\rR\x05share\x121\n" +
 	"\x06spread\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06spread\x12\x14\n" +
-	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xc5\x01\n" +
+	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xab\x01\n" +
 	"\x10SubscribeWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
-	"\x06region\x18\x02 \x01(\tR\x06region\x12\x18\n" +
-	"\amissing\x18\x03 \x03(\tR\amissing\x12+\n" +
+	"\x06region\x18\x02 \x01(\tR\x06region\x12+\n" +
 	"\x03age\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12(\n" +
 	"\x05doors\x18\v \x01(\v2\x12.fairlead.v1.DoorsR\x05doors\"M\n" +
@@ -3227,7 +3195,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x122\n" +
 	"\aentries\x18\x03 \x03(\v2\x18.fairlead.v1.RosterEntryR\aentries\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\rR\x04more\"\xf5\x02\n" +
+	"\x04more\x18\x04 \x01(\rR\x04more\"\xdb\x02\n" +
 	"\vRosterEntry\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3237,9 +3205,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\tconnected\x18\x06 \x01(\bR\tconnected\x12\x1b\n" +
 	"\tbehind_ms\x18\a \x01(\x04R\bbehindMs\x12\x1b\n" +
 	"\tsilent_ms\x18\b \x01(\x04R\bsilentMs\x12\x1c\n" +
-	"\tobjection\x18\t \x01(\tR\tobjection\x12\x18\n" +
-	"\amissing\x18\n" +
-	" \x03(\tR\amissing\x12\x1d\n" +
+	"\tobjection\x18\t \x01(\tR\tobjection\x12\x1d\n" +
 	"\n" +
 	"refused_ms\x18\v \x01(\x04R\trefusedMs\x12+\n" +
 	"\x04away\x18\f \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\x12\x18\n" +

@@ -17,6 +17,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // A file is one header line, "KIND FORMAT sha256:HEX LENGTH", and then a body, of
@@ -163,45 +165,13 @@ func MoveCorrupt(path string, why error) string {
 	return fmt.Sprintf("%v; it was set aside as %s", why, filepath.Base(to))
 }
 
-// Replace writes the file anew, so that at every moment, also after a loss of
-// power, the file is the former one or this one, whole.
-func (k Format) Replace(path string, content []byte) (err error) {
-	tmp := path + ".tmp"
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("cannot keep "+k.Description+": %w", errors.Join(err, removed(tmp)))
-		}
-	}()
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+// Save encodes x and atomically replaces the file at path.
+func (k Format) Save(path string, x any) error {
+	content, err := k.Encode(x)
 	if err != nil {
 		return err
 	}
-	if _, err = f.Write(content); err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err = os.Rename(tmp, path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-// removed makes room again on a disk that is full.
-func removed(tmp string) error {
-	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return fsutil.RewriteFile(path, content)
 }
 
 // Origins of the state that a client is using.

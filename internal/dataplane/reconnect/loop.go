@@ -10,6 +10,8 @@ import (
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/status"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 const (
@@ -71,16 +73,16 @@ func (l Loop) Run(ctx context.Context) {
 		if took || time.Since(began) > StableAfter {
 			attempt = 0
 		}
-		retry := max(retryAfter(err), r.RetryAfter)
+		delay := max(retryAfter(err), r.RetryAfter)
 		switch {
 		case len(r.Alternatives) > 0:
 			next = -1 // the most preferred of them
-		case retry > 0:
+		case delay > 0:
 			hint = address // it has a time of its own there
 			// The leader expects a deferred client back soon, even if this server fails meanwhile.
 			attempt = min(attempt, attemptsToCap)
 		}
-		l.wait(ctx, l.pause(attempt, retry, len(r.Alternatives) > 0))
+		retry.Sleep(ctx, l.pause(attempt, delay, len(r.Alternatives) > 0))
 		attempt++
 	}
 }
@@ -98,15 +100,6 @@ func (l Loop) pause(attempt int, least time.Duration, sent bool) time.Duration {
 		limit = max(limit, l.Spread())
 	}
 	return least + time.Duration(l.Jitter()*float64(limit))
-}
-
-func (l Loop) wait(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
 }
 
 // MaxRetryAfter bounds what the other end may ask for.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 const (
@@ -23,23 +24,15 @@ func (r *Relay) Drain(ctx context.Context) {
 	r.mu.Lock()
 	r.draining = true
 	r.mu.Unlock()
-	signal(r.say) // control names this relay to nobody any more
+	notify.Signal(r.say) // control names this relay to nobody any more
 	d := r.server.Doors()
 	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
 	n := r.server.Connected()
 	over := drainTime(n, d.Share, len(others), left(ctx))
 	r.cfg.Log.Info("subscribers are sent elsewhere", "subscribers", n, "over", over, "others", others)
 	r.server.Drain(ctx, over, others)
-	timer := time.NewTimer(gone)
-	defer timer.Stop()
-	for tick := time.NewTicker(10 * time.Millisecond); !r.server.Left(); {
-		select { // some still leave, or have had their time
-		case <-tick.C:
-			continue
-		case <-timer.C:
-		}
-		tick.Stop()
-		return
+	for end := time.Now().Add(gone); !r.server.Left() && time.Now().Before(end); {
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

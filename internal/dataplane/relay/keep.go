@@ -3,12 +3,12 @@ package relay
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 const doorsFile = "doors.json"
@@ -33,30 +33,11 @@ func (r *Relay) loadDoors() (d viewstream.Doors) {
 
 // keepDoors has it outlive this process.
 func (r *Relay) keepDoors(d viewstream.Doors) {
-	if err := replace(filepath.Join(r.cfg.Folder, doorsFile), d); err != nil {
+	b, err := json.Marshal(d)
+	if err == nil {
+		err = fsutil.RewriteFile(filepath.Join(r.cfg.Folder, doorsFile), b)
+	}
+	if err != nil {
 		r.cfg.Log.Warn("cannot keep how many are to be admitted", "error", err)
 	}
-}
-
-func replace(path string, x any) error {
-	b, err := json.Marshal(x)
-	if err != nil {
-		return fmt.Errorf("cannot write %s: %w", path, err)
-	}
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("cannot write %s: %w", path, err)
-	}
-	_, err = f.Write(b)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(tmp, path)
-	}
-	if err != nil {
-		return fmt.Errorf("cannot write %s: %w", path, errors.Join(err, os.Remove(tmp)))
-	}
-	return nil
 }

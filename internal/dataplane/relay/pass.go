@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -54,7 +55,7 @@ func (r *Relay) Heard(m *pb.SubscribeResponse) {
 			r.rosters = append(r.rosters, m.RosterWanted)
 		}
 		r.mu.Unlock()
-		signal(r.say)
+		notify.Signal(r.say)
 	}
 }
 
@@ -85,7 +86,7 @@ func (r *Relay) Ready() <-chan struct{} { return r.say }
 func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
 	defer func() {
 		if m != nil {
-			signal(r.say) // there may be more
+			notify.Signal(r.say) // there may be more
 		}
 	}()
 	wanted, draining := r.takeRoster(first)

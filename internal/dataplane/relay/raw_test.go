@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
@@ -21,6 +20,7 @@ type stream struct {
 	welcome *pb.SubscribeWelcome
 	epoch   view.Epoch
 	refusal *pb.FollowRefusal
+	batch   []*pb.ViewChange // received, but not yet returned by next
 }
 
 func streaming(t testing.TB, at, role, name string, hello *pb.SubscribeHello) *stream {
@@ -41,7 +41,7 @@ func streamingOn(ctx context.Context, t testing.TB, conn *grpc.ClientConn, name 
 		t.Fatal(err)
 	}
 	if hello == nil {
-		hello = &pb.SubscribeHello{Name: name, Session: "s", Library: "test", Features: viewstream.Features(), RelaysFailed: true}
+		hello = &pb.SubscribeHello{Name: name, Session: "s", Library: "test", RelaysFailed: true}
 	}
 	r := &stream{t: t, SubscriptionService_SubscribeClient: s}
 	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}})
@@ -72,12 +72,20 @@ func (r *stream) holding(s *view.Service) {
 // stream ended.
 func (r *stream) next() (*pb.SubscribeResponse, error) {
 	for {
+		if len(r.batch) > 0 {
+			c := r.batch[0]
+			r.batch = r.batch[1:]
+			return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: c}}, nil
+		}
 		m, err := r.Recv()
 		if err != nil {
 			return nil, err
 		}
 		switch x := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Beat, *pb.SubscribeResponse_Doors:
+			continue
+		case *pb.SubscribeResponse_Changes:
+			r.batch = x.Changes.GetChanges()
 			continue
 		case *pb.SubscribeResponse_Welcome:
 			was := r.epoch.Incarnation

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // Config joins a relay to its process. Name, Folder, Controls and Peer are
@@ -141,7 +142,7 @@ func (r *Relay) restore() {
 			r.publish(told, viewdiff.Adds)
 		}
 	}
-	signal(r.want)
+	notify.Signal(r.want)
 	r.tick()
 }
 
@@ -209,7 +210,7 @@ func (r *Relay) keepTime(ctx context.Context) {
 // tick notes how old what is held is, and has control told what changed.
 func (r *Relay) tick() {
 	r.age.Store(int64(r.held.Age()))
-	signal(r.say)
+	notify.Signal(r.say)
 }
 
 // has is asked before a service is subscribed to, and has it held.
@@ -222,7 +223,7 @@ func (r *Relay) has(service string) error {
 	}
 	delete(r.left, service)
 	if r.wanted[service] = r.cfg.Clock(); !held {
-		signal(r.want)
+		notify.Signal(r.want)
 	}
 	return nil
 }
@@ -233,7 +234,7 @@ func (r *Relay) leave(service string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.wanted[service], r.left[service] = r.cfg.Clock(), true
-	signal(r.want)
+	notify.Signal(r.want)
 }
 
 // follow has the views held that subscribers want, and names given up that were
@@ -294,12 +295,5 @@ func (r *Relay) drop() {
 	for _, s := range gone {
 		r.server.Forget(s)
 		r.fan.forget(s)
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

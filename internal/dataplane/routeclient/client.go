@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -52,10 +53,6 @@ type Config struct {
 	Waiting func() map[string]int
 	// Refuse says why an entry cannot be served; nil means view.Route.Check.
 	Refuse func(routetable.Route) error
-	// OnApply, when set, is called with every table that comes into force, the
-	// one from disk included, by one goroutine at a time. What it has not
-	// returned from is not acknowledged.
-	OnApply func(*routetable.Table)
 	// Authenticated says whether the control at the other end proved that it
 	// is of the plane; nil asks that the transport is private and has integrity.
 	Authenticated func(*peer.Peer) bool
@@ -76,12 +73,12 @@ type Client struct {
 
 	mu        sync.Mutex
 	held      *routetable.Held
-	applied   *routetable.Held // OnApply returned from it
+	applied   *routetable.Held // all OnChange hooks have returned
 	kept      *routetable.Held // on disk
 	keepErr   error
-	writes    int           // files written whole
-	attempted chan struct{} // closed when the next write has ended
-	changed   chan struct{}
+	writes    int // files written whole
+	attempted notify.Broadcast
+	changed   notify.Broadcast
 	hooks     []*func(*routetable.Table) // of OnChange
 	askFull   bool                       // what is held fits no delta
 	show      string                     // incarnation whose epoch hello shows; empty means the last heard
@@ -101,7 +98,6 @@ func Open(cfg Config) (*Client, error) {
 	cfg.fill()
 	h := &Client{
 		cfg: cfg, dirty: make(chan struct{}, 1), ack: make(chan struct{}, 1), goodbyes: make(chan *goodbye),
-		attempted: make(chan struct{}), changed: make(chan struct{}),
 	}
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
 		h.noteLocked("cannot make the folder of the table: " + err.Error())
@@ -141,11 +137,7 @@ func (c *Config) fill() {
 func (h *Client) Table() *routetable.Table { return h.table.Load() }
 
 // Changed is closed at the next change of Table or of Status, ages apart.
-func (h *Client) Changed() <-chan struct{} {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.changed
-}
+func (h *Client) Changed() <-chan struct{} { return h.changed.Wait() }
 
 // Run follows the plane and keeps what it says, until ctx ends or a goodbye was
 // taken; both give nil. It can be called once.
@@ -191,11 +183,8 @@ func (h *Client) apply(held *routetable.Held) {
 	h.table.Store(t)
 	h.mu.Lock()
 	hooks, fresh := h.hooks, h.applied.Serving() != t
-	h.changedLocked()
+	h.changed.Notify()
 	h.mu.Unlock()
-	if fresh && h.cfg.OnApply != nil {
-		h.cfg.OnApply(t)
-	}
 	for _, f := range hooks {
 		if fresh {
 			(*f)(t)
@@ -203,22 +192,10 @@ func (h *Client) apply(held *routetable.Held) {
 	}
 	h.mu.Lock()
 	h.applied = held
-	h.changedLocked()
+	h.changed.Notify()
 	h.mu.Unlock()
-	signal(h.dirty)
-	signal(h.ack)
-}
-
-func (h *Client) changedLocked() {
-	close(h.changed)
-	h.changed = make(chan struct{})
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	notify.Signal(h.dirty)
+	notify.Signal(h.ack)
 }
 
 // followLoop follows one control after the other until ctx ends or goodbye was
@@ -235,7 +212,7 @@ func (h *Client) left(ctx context.Context, address string, err error) {
 	defer h.mu.Unlock()
 	if h.connected != "" {
 		h.connected = ""
-		h.changedLocked()
+		h.changed.Notify()
 	}
 	if ctx.Err() != nil {
 		return

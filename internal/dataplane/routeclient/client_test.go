@@ -55,8 +55,8 @@ func TestTheTableFromDiskIsAppliedBeforeAControlIsDialled(t *testing.T) {
 	})
 	c.Offer(table(leader, 2, "a-2"))
 	cfg := config(path, c.address)
-	cfg.OnApply = func(t *routetable.Table) { applied = append(applied, revision(t, "a")) }
-	h := open(t, cfg)
+	onApply := func(t *routetable.Table) { applied = append(applied, revision(t, "a")) }
+	h := open(t, cfg, onApply)
 	stop := run(t, h)
 	until(t, h, "the newer table is kept", kept(table(leader, 2).Version))
 	stop()
@@ -72,11 +72,11 @@ func TestServesIsAcknowledgedOnlyAfterOnApplyReturned(t *testing.T) {
 	c := serve(t, "", admitAll)
 	entered, release := make(chan struct{}), make(chan struct{})
 	cfg := config(file(t), c.address)
-	cfg.OnApply = func(*routetable.Table) {
+	onApply := func(*routetable.Table) {
 		close(entered)
 		<-release
 	}
-	h := open(t, cfg)
+	h := open(t, cfg, onApply)
 	run(t, h)
 	one := table(leader, 1, "a-1")
 	c.Offer(one)
@@ -327,11 +327,11 @@ func TestReadersNeverWaitForAnApplicationThatHangs(t *testing.T) {
 	entered, release := make(chan struct{}), make(chan struct{})
 	var once sync.Once
 	cfg := config(file(t), c.address)
-	cfg.OnApply = func(*routetable.Table) {
+	onApply := func(*routetable.Table) {
 		once.Do(func() { close(entered) })
 		<-release
 	}
-	h := open(t, cfg)
+	h := open(t, cfg, onApply)
 	run(t, h)
 	c.Offer(table(leader, 1, "a-1"))
 	<-entered

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -38,7 +39,7 @@ func someHeld(t testing.TB, counter uint64) *routetable.Held {
 
 func encode(s routetable.Snapshot) ([]byte, error) { return tableFile.Encode(s) }
 func frame(body []byte) []byte                     { return tableFile.Frame(body) }
-func replace(path string, content []byte) error    { return tableFile.Replace(path, content) }
+func replace(path string, content []byte) error    { return fsutil.RewriteFile(path, content) }
 func decode(b []byte) (routetable.Snapshot, error) {
 	var s routetable.Snapshot
 	err := tableFile.Decode(b, &s)

@@ -115,11 +115,14 @@ func config(path string, controls ...string) routeclient.Config {
 
 func file(t *testing.T) string { return filepath.Join(t.TempDir(), "gateway", "routes") }
 
-func open(t *testing.T, cfg routeclient.Config) *routeclient.Client {
+func open(t *testing.T, cfg routeclient.Config, hooks ...func(*routetable.Table)) *routeclient.Client {
 	t.Helper()
 	h, err := routeclient.Open(cfg)
 	if err != nil {
 		t.Fatal(err)
+	}
+	for _, f := range hooks {
+		h.OnChange(f)
 	}
 	return h
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // epochWait limits how long applying a table waits for its new epoch to be persisted.
@@ -21,10 +22,7 @@ func (h *Client) keep() bool {
 	if held == kept {
 		return true
 	}
-	content, err := tableFile.Encode(held.Snapshot())
-	if err == nil {
-		err = tableFile.Replace(h.cfg.Path, content)
-	}
+	err := tableFile.Save(h.cfg.Path, held.Snapshot())
 	h.keptNow(held, err)
 	return err == nil
 }
@@ -40,21 +38,20 @@ func (h *Client) keptNow(held *routetable.Held, err error) {
 		h.noteLocked(err.Error())
 	}
 	h.keepErr = err
-	close(h.attempted)
-	h.attempted = make(chan struct{})
-	h.changedLocked()
-	signal(h.ack)
+	h.attempted.Notify()
+	h.changed.Notify()
+	notify.Signal(h.ack)
 }
 
 // awaitKept waits until held or something later is on disk, or the disk has
 // refused, or for epochWait: a disk that hangs must not keep tables out.
 func (h *Client) awaitKept(ctx context.Context, held *routetable.Held) {
-	signal(h.dirty)
+	notify.Signal(h.dirty)
 	timer := time.NewTimer(epochWait)
 	defer timer.Stop()
 	for {
 		h.mu.Lock()
-		done, attempted := h.kept == held || h.keepErr != nil, h.attempted
+		done, attempted := h.kept == held || h.keepErr != nil, h.attempted.Wait()
 		h.mu.Unlock()
 		if done {
 			return

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // goodbye asks the running session to end the membership.
@@ -168,7 +169,7 @@ func (s *session) welcomed(ctx context.Context, w *pb.FollowWelcome, again bool)
 	}
 	s.h.arrived(s.address)
 	close(s.welcome)
-	signal(s.h.ack) // objections and the disk's state are not in hello
+	notify.Signal(s.h.ack) // objections and the disk's state are not in hello
 	return nil
 }
 
@@ -199,7 +200,7 @@ func (h *Client) arrived(address string) {
 	defer h.mu.Unlock()
 	h.connected = address
 	h.cfg.Log.Info("a control is followed", "control", address, "away", h.away.Back(time.Now()).Round(time.Millisecond))
-	h.changedLocked()
+	h.changed.Notify()
 }
 
 // hello says who follows and what is held. A digest is left out to ask for a full table.

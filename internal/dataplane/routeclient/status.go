@@ -71,5 +71,5 @@ func (h *Client) noteLocked(text string) {
 	h.cfg.Log.Warn(text, "follower", h.cfg.Name)
 	h.notes = append(h.notes, text)
 	h.notes = h.notes[max(0, len(h.notes)-maxNotes):]
-	h.changedLocked()
+	h.changed.Notify()
 }

@@ -34,7 +34,7 @@ func (s *Server) enter(f *follower, g routing.GatewayState, e view.Epoch) bool {
 	s.compareLocked(&g, false)
 	s.members[f.name] = &member{state: g, stream: f, heard: s.cfg.Clock()}
 	s.cfg.Log.Info("a gateway follows", "gateway", g.Name, "session", g.Session, "serves", g.Serves, "keeps", g.Keeps, "epoch", e)
-	s.changedLocked()
+	s.changed.Notify()
 	return true
 }
 
@@ -47,7 +47,7 @@ func (s *Server) leave(f *follower) {
 	if m := s.members[f.name]; m != nil && m.stream == f && m.state.Connected {
 		m.state.Connected = false
 		s.cfg.Log.Info("a gateway is no longer connected", "gateway", f.name)
-		s.changedLocked()
+		s.changed.Notify()
 	}
 }
 
@@ -57,7 +57,7 @@ func (s *Server) forget(f *follower) {
 	defer s.mu.Unlock()
 	if m := s.members[f.name]; m != nil && m.stream == f {
 		delete(s.members, f.name)
-		s.changedLocked()
+		s.changed.Notify()
 	}
 }
 
@@ -96,7 +96,7 @@ func (s *Server) acknowledge(f *follower, a *pb.FollowAck, e view.Epoch) {
 	if g.Keeps.Incarnation == e.Incarnation && g.Keeps.Epoch == e.Number {
 		g.Epoch = e
 	}
-	s.changedLocked()
+	s.changed.Notify()
 }
 
 // beat takes which hosts poll the gateway, and what waits there. Queues grow and
@@ -117,7 +117,7 @@ func (s *Server) beat(f *follower, b *pb.FollowBeat) {
 	}
 	if hosts := b.GetHosts(); !slices.Equal(m.state.Polled, hosts) {
 		m.state.Polled = slices.Clone(hosts)
-		s.changedLocked()
+		s.changed.Notify()
 	}
 }
 

@@ -64,7 +64,7 @@ func (s *Server) next(f *follower) (*routetable.Table, <-chan struct{}) {
 	if m := s.members[f.name]; s.newest != nil && m != nil && m.stream == f {
 		m.state.Sent = s.newest.Version
 	}
-	return s.newest, s.offered
+	return s.newest, s.offered.Wait()
 }
 
 // frameKey names a delta: from a table that is known by its digest, or (by an

@@ -20,6 +20,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -52,11 +53,11 @@ type Server struct {
 	mu      sync.Mutex
 	newest  *routetable.Table
 	recent  []*routetable.Table // offered lately, the newest is last
-	offered chan struct{}       // closed at the next Offer
+	offered notify.Broadcast    // on each Offer
 	frames  map[frameKey]*frame
 	streams map[string]*follower // :: gateway name → its only stream, admitted or not yet
 	members map[string]*member   // :: gateway name → what is known of it
-	changed chan struct{}        // closed at the next change of States
+	changed notify.Broadcast     // on each change of States
 	stands  bool                 // by, since Dismiss: what is offered is not sent
 }
 
@@ -84,11 +85,9 @@ func New(cfg Config) *Server {
 	}
 	return &Server{
 		cfg:     cfg,
-		offered: make(chan struct{}),
 		frames:  map[frameKey]*frame{},
 		streams: map[string]*follower{},
 		members: map[string]*member{},
-		changed: make(chan struct{}),
 	}
 }
 
@@ -132,8 +131,7 @@ func (s *Server) Offer(t *routetable.Table) {
 		s.recent = slices.Clone(s.recent[1:])
 	}
 	clear(s.frames)
-	close(s.offered)
-	s.offered = make(chan struct{})
+	s.offered.Notify()
 }
 
 // shared is t, sharing with last what did not change.
@@ -168,11 +166,7 @@ func (s *Server) States() []routing.GatewayState {
 
 // Changed is closed at the next change of States. Silence that grows is no
 // change: who cares about it looks again when it is due.
-func (s *Server) Changed() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.changed
-}
+func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
 // Dismiss ends every stream with a refusal, as a leader does that stands down,
 // and forgets every gateway and table: what another leader sends is not known
@@ -187,7 +181,7 @@ func (s *Server) Dismiss(reason, leader string) {
 	s.newest, s.recent = nil, nil
 	clear(s.frames)
 	clear(s.members)
-	s.changedLocked()
+	s.changed.Notify()
 }
 
 // Lead takes offers again after a Dismiss.
@@ -195,9 +189,4 @@ func (s *Server) Lead() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stands = false
-}
-
-func (s *Server) changedLocked() {
-	close(s.changed)
-	s.changed = make(chan struct{})
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/panics"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -109,11 +110,10 @@ type Client struct {
 	keptDoors doors
 	failed    map[string]bool // :: relay → it could not be subscribed at since one could
 	heard     time.Time       // a control, by itself or by a relay's word
-	missing   []string        // features that the plane relies on and this program lacks
 	away      logthrottle.Outage
 	lost      *lost         // the last stream that was welcomed has ended; nil: it has not
 	shed      time.Duration // that the plane told last
-	changed   chan struct{}
+	changed   notify.Broadcast
 	notes     []string
 }
 
@@ -145,7 +145,7 @@ func Open(cfg Config) (*Client, error) {
 	cfg.fill()
 	h := &Client{
 		cfg: cfg, began: cfg.Clock(), dirty: make(chan struct{}, 1), edit: make(chan struct{}, 1), ack: make(chan struct{}, 1),
-		held: map[string]*holding{}, gone: map[string]bool{}, failed: map[string]bool{}, changed: make(chan struct{}),
+		held: map[string]*holding{}, gone: map[string]bool{}, failed: map[string]bool{},
 	}
 	if err := os.MkdirAll(cfg.Folder, 0o700); err != nil {
 		h.noteLocked("cannot make the folder of the views: " + err.Error())
@@ -238,8 +238,8 @@ func (h *Client) Drop(services ...string) {
 	for _, s := range services {
 		h.dropLocked(s)
 	}
-	signal(h.edit)
-	signal(h.dirty)
+	notify.Signal(h.edit)
+	notify.Signal(h.dirty)
 }
 
 // DropBare drops those of the services of which there is no view, and returns
@@ -253,8 +253,8 @@ func (h *Client) DropBare(services ...string) (dropped []string) {
 			dropped = append(dropped, s)
 		}
 	}
-	signal(h.edit)
-	signal(h.dirty)
+	notify.Signal(h.edit)
+	notify.Signal(h.dirty)
 	return dropped
 }
 
@@ -268,8 +268,8 @@ func (h *Client) addLocked(services []string) {
 			delete(h.gone, s)
 		}
 	}
-	signal(h.edit)
-	signal(h.dirty)
+	notify.Signal(h.edit)
+	notify.Signal(h.dirty)
 }
 
 func (h *Client) dropLocked(service string) {
@@ -330,9 +330,9 @@ func (h *Client) Deliver(service string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	x.applied = held
-	h.changedLocked()
-	signal(h.ack)
-	signal(h.dirty)
+	h.changed.Notify()
+	notify.Signal(h.ack)
+	notify.Signal(h.dirty)
 }
 
 // newest is what is held of a service, and who listens.
@@ -381,7 +381,7 @@ func (h *Client) heed(e view.Epoch, authenticated bool) error {
 	}
 	if h.marks.Last() != e {
 		h.heeds++
-		signal(h.dirty)
+		notify.Signal(h.dirty)
 	}
 	h.marks = marks
 	return nil
@@ -423,16 +423,4 @@ func (h *Client) hold(c viewdiff.Change) (told *view.Service, err error) {
 	}
 	x.held, x.refused, x.crowded = next, "", false
 	return next.Told(), nil
-}
-
-func (h *Client) changedLocked() {
-	close(h.changed)
-	h.changed = make(chan struct{})
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // folderLock has one process at a time write a folder. It is taken when something
@@ -25,7 +27,10 @@ func (l *folderLock) take(folder string) error {
 	if err != nil {
 		return fmt.Errorf("cannot keep views: %w", err)
 	}
-	if err := lockFile(f); err != nil {
+	if err := fsutil.TryLock(f); err != nil {
+		if errors.Is(err, fsutil.ErrLocked) {
+			err = errShared
+		}
 		return fmt.Errorf("cannot keep views in %s: %w", folder, errors.Join(err, f.Close()))
 	}
 	l.file = f

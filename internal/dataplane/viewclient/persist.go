@@ -122,7 +122,7 @@ func (h *Client) keep() bool {
 		h.noteLocked(err.Error())
 	}
 	h.keepErr = err
-	h.changedLocked()
+	h.changed.Notify()
 	return err == nil
 }
 
@@ -132,10 +132,7 @@ func (h *Client) write() error {
 	}
 	var errs []error
 	for service, held := range h.unkept() {
-		content, err := viewFile.Encode(held.Snapshot())
-		if err == nil {
-			err = viewFile.Replace(h.pathOf(service), content)
-		}
+		err := viewFile.Save(h.pathOf(service), held.Snapshot())
 		if err == nil {
 			h.keptView(service, held)
 		}
@@ -174,10 +171,7 @@ func (h *Client) keepMarks() error {
 	if heeds == kept {
 		return nil
 	}
-	content, err := marksFile.Encode(marks)
-	if err == nil {
-		err = marksFile.Replace(filepath.Join(h.cfg.Folder, marksName), content)
-	}
+	err := marksFile.Save(filepath.Join(h.cfg.Folder, marksName), marks)
 	if err == nil {
 		h.mu.Lock()
 		h.keptMarks = heeds

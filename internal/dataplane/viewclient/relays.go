@@ -11,6 +11,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -93,7 +94,7 @@ func (h *Client) relaysLocked(relays []string) {
 	if relays = relays[:min(len(relays), mostRelays)]; len(relays) > 0 {
 		h.doors.Relays = slices.Clone(relays)
 	}
-	signal(h.dirty)
+	notify.Signal(h.dirty)
 }
 
 // sentAway is the refusal that the plane says, and keeps where to go instead.
@@ -170,7 +171,7 @@ func (h *Client) hello() *pb.SubscribeHello {
 	away := h.whileAway()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := &pb.SubscribeHello{Away: away, Name: h.cfg.NameFunc(), Session: h.cfg.Session, Library: h.cfg.Library, Features: features(), HoldsNothing: true, RelaysFailed: true}
+	m := &pb.SubscribeHello{Away: away, Name: h.cfg.NameFunc(), Session: h.cfg.Session, Library: h.cfg.Library, HoldsNothing: true, RelaysFailed: true}
 	for _, x := range h.held {
 		m.HoldsNothing = m.HoldsNothing && x.bare()
 	}
@@ -188,10 +189,7 @@ func (h *Client) keepDoors() error {
 	if now.Spread == kept.Spread && slices.Equal(now.Relays, kept.Relays) {
 		return nil
 	}
-	content, err := doorsFile.Encode(now)
-	if err == nil {
-		err = doorsFile.Replace(h.cfg.Folder+"/"+doorsName, content)
-	}
+	err := doorsFile.Save(h.cfg.Folder+"/"+doorsName, now)
 	if err == nil {
 		h.mu.Lock()
 		h.keptDoors = now

@@ -20,13 +20,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-// features of views that this holder's users know to pick by.
-func features() []string {
-	return []string{"out", "marks", "shed", "zones", "tags", "shares", "beats", "several"}
-}
 
 // longestBeat is how rarely the plane may say that it lives.
 const longestBeat = time.Minute
@@ -283,7 +279,7 @@ func (s *viewSession) welcomed(w *pb.SubscribeWelcome, again bool) error {
 	if again {
 		return nil
 	}
-	s.h.arrived(s.address, w.GetMissing())
+	s.h.arrived(s.address)
 	close(s.ready)
 	return nil
 }
@@ -407,7 +403,7 @@ func (h *Client) forgetAcks() {
 	for _, x := range h.held {
 		x.acked = nil
 	}
-	signal(h.ack)
+	notify.Signal(h.ack)
 }
 
 // acks says what came into force since it was said last; nil is nothing.
@@ -452,7 +448,7 @@ func (h *Client) sheds(window time.Duration) {
 	defer h.mu.Unlock()
 	if h.shed != window {
 		h.shed = window
-		h.changedLocked()
+		h.changed.Notify()
 	}
 }
 
@@ -475,17 +471,14 @@ func (h *Client) refused(services []*pb.RefusedRoute) {
 	}
 }
 
-func (h *Client) arrived(address string, missing []string) {
+func (h *Client) arrived(address string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.connected, h.missing, h.lost = address, missing, nil
+	h.connected, h.lost = address, nil
 	h.cfg.OnEvent(Event{Kind: Connected, Plane: address})
 	clear(h.failed)
 	h.cfg.Log.Info("views are followed", "control", address, "away", h.away.Back(h.cfg.Clock()).Round(time.Millisecond))
-	if len(missing) > 0 {
-		h.noteLocked(fmt.Sprintf("this program is too old for what views here mean by %v", missing))
-	}
-	h.changedLocked()
+	h.changed.Notify()
 }
 
 func (h *Client) left(ctx context.Context, address string, err error) {
@@ -497,7 +490,7 @@ func (h *Client) left(ctx context.Context, address string, err error) {
 		if h.cfg.Calls != nil {
 			h.lost.all, h.lost.failed, h.lost.unroutable = h.cfg.Calls()
 		}
-		h.changedLocked()
+		h.changed.Notify()
 		h.cfg.OnEvent(Event{Kind: Disconnected, Plane: address, Why: fmt.Sprint(err)})
 	} else {
 		h.failed[address] = true

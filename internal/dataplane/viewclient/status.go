@@ -21,8 +21,6 @@ type Status struct {
 	Views []ViewStatus
 	// Refusals counts views that were not taken: lower ones, and such as did not fit.
 	Refusals uint64
-	// Missing are features that the plane relies on and this program lacks.
-	Missing []string
 	// Shed is how long what takes no traffic from trouble waits at the plane, where
 	// that is longer than it should; zero is not.
 	Shed time.Duration
@@ -53,7 +51,7 @@ func (h *Client) Status() Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := Status{
-		Connected: h.connected != "", Control: h.connected, Missing: slices.Clone(h.missing), Notes: slices.Clone(h.notes),
+		Connected: h.connected != "", Control: h.connected, Notes: slices.Clone(h.notes),
 		Refusals: h.refusals, Shed: h.shed,
 	}
 	if h.keepErr != nil {
@@ -110,11 +108,7 @@ func (h *Client) Warn(text string) {
 }
 
 // Changed is closed at the next change of Status, ages apart.
-func (h *Client) Changed() <-chan struct{} {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.changed
-}
+func (h *Client) Changed() <-chan struct{} { return h.changed.Wait() }
 
 // noteLocked is for a person: said in Status and in the log.
 func (h *Client) noteLocked(text string) {
@@ -124,7 +118,7 @@ func (h *Client) noteLocked(text string) {
 	h.cfg.Log.Warn(text, "subscriber", h.cfg.Name)
 	h.notes = append(h.notes, text)
 	h.notes = h.notes[max(0, len(h.notes)-maxNotes):]
-	h.changedLocked()
+	h.changed.Notify()
 }
 
 // maxNotes limits Status.Notes.

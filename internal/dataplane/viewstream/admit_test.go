@@ -91,7 +91,7 @@ func TestTheInstancesOfAServiceShareItsIdentityAndEachKeepsItsStream(t *testing.
 	s, dial := serve(t, viewstream.Config{})
 	s.Begin(first)
 	hello := func(session string) *pb.SubscribeHello {
-		return &pb.SubscribeHello{Name: "web", Session: session, Features: viewstream.Features()}
+		return &pb.SubscribeHello{Name: "web", Session: session}
 	}
 	one := subscribe(t, dial(), "service/web", hello("one")).welcome().add("a")
 	two := subscribe(t, dial(), "service/web", hello("two")).welcome().add("a")

@@ -55,11 +55,7 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 	c := dial()
 	for i := range subscribers {
 		who := fmt.Sprintf("caller/c%02d", i)
-		hello := knowing(who[len("caller/"):])
-		if i%4 == 0 {
-			hello.Features = viewstream.Features()
-		}
-		r := subscribe(t, c, who, hello).welcome().add(name(0), name(1), name(2), name(3))
+		r := subscribe(t, c, who, nil).welcome().add(name(0), name(1), name(2), name(3))
 		followers.Go(r.follow)
 	}
 	eventually(t, "everyone owes what is published from now on", func() bool {

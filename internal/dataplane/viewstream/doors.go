@@ -16,6 +16,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // Doors are where one may subscribe, and how many there are known to be who do.
@@ -253,15 +254,9 @@ func (s *Server) Drain(ctx context.Context, over time.Duration, others []string)
 	slices.SortFunc(all, func(a, b *subscriber) int { return cmp.Compare(a.name, b.name) })
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	began := s.now()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	for i, sub := range all {
 		due := began + over*time.Duration(i)/time.Duration(len(all))
-		timer.Reset(due - s.now())
-		select { // it is this one's turn, or there is no more time for turns
-		case <-timer.C:
-		case <-ctx.Done():
-		}
+		retry.Sleep(ctx, due-s.now())
 		r := &pb.FollowRefusal{Reason: "this relay is about to end", Others: others}
 		if wait := due - s.now(); wait > 0 {
 			r.Retry = durationpb.New(wait)

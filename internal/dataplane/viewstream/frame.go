@@ -58,7 +58,6 @@ func (f *frame) encodedAmong() ([]byte, error) {
 }
 
 const (
-	featureSeveral = "several"
 	// mostTogether changes are in one message, and after so many endpoints of
 	// whole views no more.
 	mostTogether  = 16

@@ -98,7 +98,8 @@ type raw struct {
 	t testing.TB
 	pb.SubscriptionService_SubscribeClient
 	epoch view.Epoch
-	crash func() // ends the stream without closing it cleanly
+	batch []*pb.ViewChange // received, but not yet returned by change
+	crash func()           // ends the stream without closing it cleanly
 }
 
 func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello *pb.SubscribeHello) *raw {
@@ -110,7 +111,7 @@ func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello 
 		t.Fatal(err)
 	}
 	if hello == nil {
-		hello = &pb.SubscribeHello{Name: name[strings.Index(name, "/")+1:], Session: "s1", Library: "test 1", Features: viewstream.Features()}
+		hello = &pb.SubscribeHello{Name: name[strings.Index(name, "/")+1:], Session: "s1", Library: "test 1"}
 	}
 	r := &raw{t: t, SubscriptionService_SubscribeClient: stream, crash: cancel}
 	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}})
@@ -183,7 +184,14 @@ func (r *raw) welcome() *raw {
 
 func (r *raw) change() viewdiff.Change {
 	r.t.Helper()
-	m := r.next()
+	m := &pb.SubscribeResponse{}
+	if len(r.batch) == 0 {
+		m = r.next()
+		r.batch = m.GetChanges().GetChanges()
+	}
+	if len(r.batch) > 0 {
+		m.Message, r.batch = &pb.SubscribeResponse_Change{Change: r.batch[0]}, r.batch[1:]
+	}
 	c, err := wire.Change(m.GetChange(), "", r.epoch)
 	if m.GetChange() == nil || err != nil {
 		r.t.Fatalf("got %v (%v), want a change", m, err)

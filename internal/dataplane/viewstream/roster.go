@@ -124,7 +124,7 @@ func (s *Server) version(n slo.Number) view.Version {
 func (s *Server) rowLocked(sub *subscriber, t *topic, h *holding, now time.Duration, at time.Time) routing.ViewHolder {
 	out := routing.ViewHolder{
 		Role: sub.role, Name: sub.name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.applied, Objection: h.objection,
-		Silent: at.Sub(sub.heard), Missing: sub.missing(), Refused: s.refusedLocked(sub, t, h), Away: awayOf(sub.hello.GetAway()),
+		Silent: at.Sub(sub.heard), Refused: s.refusedLocked(sub, t, h), Away: awayOf(sub.hello.GetAway()),
 		Session: sub.id, Awaited: s.sessions[h.topic.name].awaited(sub.id, now),
 	}
 	if t != nil && t.newest != nil {
@@ -151,7 +151,7 @@ func (s *Server) Roster(wanted *pb.RosterWanted) *pb.Roster {
 	for _, r := range all.Rows {
 		out.Entries = append(out.Entries, &pb.RosterEntry{
 			Role: r.Role, Name: r.Name, Library: r.Library, Epoch: r.Version.Epoch, Counter: r.Version.Counter, Connected: r.Connected,
-			BehindMs: uint64(r.Behind.Milliseconds()), SilentMs: uint64(r.Silent.Milliseconds()), Objection: r.Objection, Missing: r.Missing,
+			BehindMs: uint64(r.Behind.Milliseconds()), SilentMs: uint64(r.Silent.Milliseconds()), Objection: r.Objection,
 			Session: r.Session, Away: awayProto(r.Away), RefusedMs: uint64((r.Refused + time.Millisecond - 1).Milliseconds()),
 		})
 	}
@@ -171,7 +171,7 @@ func (s *Server) rosterLocked(sub *subscriber, m *pb.Roster) error {
 	for _, e := range m.GetEntries()[:min(len(m.GetEntries()), MostRows)] {
 		row := routing.ViewHolder{
 			Role: e.GetRole(), Name: e.GetName(), Via: sub.name, Library: e.GetLibrary(), Connected: e.GetConnected(),
-			Behind: millis(e.GetBehindMs()), Silent: millis(e.GetSilentMs()), Objection: e.GetObjection(), Missing: e.GetMissing(),
+			Behind: millis(e.GetBehindMs()), Silent: millis(e.GetSilentMs()), Objection: e.GetObjection(),
 			Refused: millis(e.GetRefusedMs()), Away: awayOf(e.GetAway()),
 			Session: e.GetSession(), Awaited: s.sessions[m.GetService()].awaited(e.GetSession(), s.now()),
 		}

@@ -2,7 +2,6 @@ package viewstream
 
 import (
 	"context"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -10,6 +9,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -32,12 +32,7 @@ func (h *holding) queueLocked(urgent bool, now time.Duration) bool {
 	return true
 }
 
-func (sub *subscriber) stir() {
-	select {
-	case sub.wake <- struct{}{}:
-	default:
-	}
-}
+func (sub *subscriber) stir() { notify.Signal(sub.wake) }
 
 // send welcomes the subscriber, then sends what there is whenever it can.
 func (sub *subscriber) send() error {
@@ -64,7 +59,7 @@ func (sub *subscriber) send() error {
 			return sub.lastWord()
 		}
 		if beats.Swap(false) {
-			m, next := sub.s.beat(sub)
+			m, next := sub.s.beat()
 			if err := sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Beat{Beat: m}}); err != nil {
 				return err
 			}
@@ -77,19 +72,16 @@ const (
 	// beatsPerSecond of all streams together; and no stream is longer without.
 	beatsPerSecond = 1000
 	longestBeat    = 30 * time.Second
-	featureBeats   = "beats"
 )
 
 // beat is what a subscriber is told when there is nothing else, and when next.
-func (s *Server) beat(sub *subscriber) (m *pb.FollowBeat, next time.Duration) {
+func (s *Server) beat() (m *pb.FollowBeat, next time.Duration) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	next = s.cfg.Beat
 	m = &pb.FollowBeat{ShedMs: uint32(s.shed.Milliseconds()), Age: s.age()}
-	if slices.Contains(sub.hello.GetFeatures(), featureBeats) {
-		next = min(max(next, time.Duration(s.open)*time.Second/beatsPerSecond), max(next, longestBeat))
-		m.NextMs = uint32(next.Milliseconds())
-	}
+	next = min(max(next, time.Duration(s.open)*time.Second/beatsPerSecond), max(next, longestBeat))
+	m.NextMs = uint32(next.Milliseconds())
 	return m, next
 }
 
@@ -107,7 +99,7 @@ func (s *Server) newsLocked(sub *subscriber) *pb.SubscribeResponse {
 	case !sub.welcomed || sub.epoch != s.epoch:
 		sub.welcomed, sub.doors, sub.epoch = true, false, s.epoch
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Welcome{Welcome: &pb.SubscribeWelcome{
-			Epoch: wire.EpochProto(s.epoch), Region: s.region, Missing: sub.missing(), Age: s.age(), Doors: s.doors.proto(sub.role),
+			Epoch: wire.EpochProto(s.epoch), Region: s.region, Age: s.age(), Doors: s.doors.proto(sub.role),
 		}}}
 	case sub.doors:
 		sub.doors = false
@@ -125,11 +117,6 @@ func (s *Server) age() *durationpb.Duration {
 		return durationpb.New(age)
 	}
 	return nil
-}
-
-// missing are the features that views here rely on and the subscriber lacks.
-func (sub *subscriber) missing() []string {
-	return slices.DeleteFunc(Features(), func(f string) bool { return slices.Contains(sub.hello.GetFeatures(), f) })
 }
 
 // lastWord tells a subscriber that was ended from here why.
@@ -205,11 +192,7 @@ func (s *Server) nextChanges(sub *subscriber, room []*frame) (frames []*frame, m
 
 // takeAllLocked is take for all services that one message may tell of.
 func (s *Server) takeAllLocked(sub *subscriber, room []*frame) []*frame {
-	most := 1
-	if sub.several {
-		most = mostTogether
-	}
-	for entire := 0; len(room) < most && entire < mostEntire; {
+	for entire := 0; len(room) < mostTogether && entire < mostEntire; {
 		f := s.takeLocked(sub)
 		if f == nil {
 			break

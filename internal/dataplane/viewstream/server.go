@@ -54,7 +54,7 @@ type Config struct {
 	// Unlimited lets everyone in at once, however many come.
 	Unlimited bool
 	// Beat is how often one is sent; zero means 1 s. Where there are many
-	// subscribers, those that know of it are sent one less often.
+	// subscribers, they are sent one less often.
 	Beat time.Duration
 	// Log may be nil.
 	Log *slog.Logger
@@ -65,12 +65,6 @@ const (
 	MostServices = 2000
 	mostOfARelay = 20_000
 )
-
-// Features of views that a subscriber must know to pick as they mean: that a
-// weight of 0 is not to be used, that health is disregarded where a zone is
-// marked, that more may be known than is told, that a policy may prefer no zone,
-// that a tag names revisions, and that each part of the requests has its own.
-func Features() []string { return []string{"out", "marks", "shed", "zones", "tags", "shares"} }
 
 // Server serves SubscriptionService while views are published here, from Begin
 // to End.

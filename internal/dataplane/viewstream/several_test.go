@@ -5,16 +5,11 @@ import (
 	"strings"
 	"testing"
 
-	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-func knowing(name string) *pb.SubscribeHello {
-	return &pb.SubscribeHello{Name: name, Session: "s1", Library: "test 1", Features: append(viewstream.Features(), "several")}
-}
 
 // changes is the next message of changes.
 func (r *raw) changes() (out []viewdiff.Change) {
@@ -45,7 +40,7 @@ func TestWhoKnowsOfSeveralIsSentAllThatItLacksInOneMessage(t *testing.T) {
 		published[name] = published1(name, uint64(i+1))
 		s.Publish(published[name], viewdiff.Adds)
 	}
-	got := subscribe(t, dial(), "g", knowing("g")).welcome().add("a", "b", "c").changes()
+	got := subscribe(t, dial(), "g", nil).welcome().add("a", "b", "c").changes()
 	if len(got) != 3 {
 		t.Fatalf("the first message has %d changes", len(got))
 	}
@@ -53,10 +48,6 @@ func TestWhoKnowsOfSeveralIsSentAllThatItLacksInOneMessage(t *testing.T) {
 		if held, err := viewdiff.Apply(nil, c); err != nil || viewdiff.DigestOf(held) != viewdiff.DigestOf(published[c.Service]) {
 			t.Errorf("of %s came %+v: %v", c.Service, c, err)
 		}
-	}
-	old := subscribe(t, dial(), "old", nil).welcome().add("a", "b", "c")
-	for range 3 { // fails unless each is a message of its own
-		old.change()
 	}
 }
 
@@ -77,7 +68,7 @@ func TestAStalledSubscriberIsSentOneChangeOfEachServiceFromWhatItHolds(t *testin
 	}
 	publish()
 	at := map[string]uint64{} // :: service → what the stalled one holds
-	stalled := subscribe(t, dial(), "stalled", knowing("stalled")).welcome().add(services...)
+	stalled := subscribe(t, dial(), "stalled", nil).welcome().add(services...)
 	take := func() {
 		for _, c := range stalled.changes() {
 			if c.Base.Counter != at[c.Service] {

@@ -95,7 +95,6 @@ func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 	x, y := entered(s, "x", all...), entered(s, "y", all...)
 	s.next(x, nil) // the welcome
 	s.next(y, nil)
-	x.several, y.several = true, true
 	s.Publish(published("a", 1, 1), viewdiff.Adds)
 	s.Publish(published("b", 2, 2), viewdiff.Adds)
 	s.Publish(published("c", 3, 3), viewdiff.Withdraws)
@@ -143,7 +142,6 @@ func TestOneMessageIsBounded(t *testing.T) {
 	for _, c := range []struct{ services, endpoints, together int }{{3, 10, 3}, {40, 10, mostTogether}, {40, mostEntire / 4, 4}, {40, 2 * mostEntire, 1}} {
 		x := entered(s, "x")
 		s.next(x, nil)
-		x.several = true
 		for i := range c.services {
 			v := published(fmt.Sprint(c, i), 1, c.endpoints)
 			s.Publish(v, viewdiff.Adds)
@@ -222,21 +220,16 @@ func TestTheProcessesOfOneServiceHoldViewsBesideEachOtherAndEachIsOneSubscriber(
 	}
 }
 
-func TestBeatsAreFewerWhereThereAreManySubscribersAndOnlyForWhoKnows(t *testing.T) {
+func TestBeatsAreFewerWhereThereAreManySubscribers(t *testing.T) {
 	s := New(Config{})
 	s.Begin(epoch)
-	old, knows := entered(s, "old"), entered(s, "knows")
-	knows.hello.Features = []string{featureBeats}
 	for _, c := range []struct {
 		open int
 		next time.Duration
 	}{{2, time.Second}, {1000, time.Second}, {7000, 7 * time.Second}, {60_000, longestBeat}} {
 		s.open = c.open
-		if m, next := s.beat(knows); next != c.next || m.GetNextMs() != uint32(c.next.Milliseconds()) {
+		if m, next := s.beat(); next != c.next || m.GetNextMs() != uint32(c.next.Milliseconds()) {
 			t.Errorf("of %d: the next comes after %s, and %d ms are told", c.open, next, m.GetNextMs())
-		}
-		if m, next := s.beat(old); next != time.Second || m.GetNextMs() != 0 {
-			t.Errorf("of %d, to one that does not know: after %s, and %d ms are told", c.open, next, m.GetNextMs())
 		}
 	}
 }

@@ -20,7 +20,7 @@ func (s *Server) Subscribers() []routing.Subscriber {
 	for _, sub := range s.subscribers {
 		x := routing.Subscriber{
 			Role: sub.role, Name: sub.name, Session: sub.hello.GetSession(), Library: sub.hello.GetLibrary(),
-			Connected: sub.open, Silent: now.Sub(sub.heard), Missing: sub.missing(), Views: len(sub.holds),
+			Connected: sub.open, Silent: now.Sub(sub.heard), Views: len(sub.holds),
 		}
 		x.Away = awayOf(sub.hello.GetAway())
 		for name, h := range sub.holds {

@@ -2,7 +2,6 @@ package viewstream_test
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -221,23 +220,6 @@ func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "it is known when it has left", func() bool { return holders(s, "a") == "g 2/2 current away but one stays" })
-}
-
-func TestASubscriberTooOldForAFeatureIsTold(t *testing.T) {
-	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
-	r := subscribe(t, dial(), "g", &pb.SubscribeHello{Name: "g", Features: []string{"marks", "zones", "tags", "of a later program"}})
-	if missing := r.next().GetWelcome().GetMissing(); !slices.Equal(missing, []string{"out", "shed", "shares"}) {
-		t.Errorf("told that it lacks %v", missing)
-	}
-	r.epoch = first
-	if c := r.add("a").change(); c.Service != "a" {
-		t.Errorf("it is sent %+v", c)
-	}
-	if all := s.Subscribers(); !slices.Equal(all[0].Missing, []string{"out", "shed", "shares"}) {
-		t.Errorf("known: %+v", all)
-	}
 }
 
 func TestWhereNoViewsArePublishedSubscribersAreSentAway(t *testing.T) {

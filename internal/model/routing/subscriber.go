@@ -72,8 +72,6 @@ type ViewHolder struct {
 	Behind time.Duration
 	// Silent is how long nothing was heard.
 	Silent time.Duration
-	// Missing are features of views that it does not know.
-	Missing []string
 	// Refused is for how long the service's policy has refused it: it is given no
 	// view, and may pick by the one that it holds still. Zero: it does not.
 	Refused time.Duration
@@ -113,8 +111,6 @@ type Subscriber struct {
 	Connected                    bool
 	// Silent is how long nothing was heard.
 	Silent time.Duration
-	// Missing are features of views that it does not know.
-	Missing []string
 	// Views that it holds, and how many of them are not the newest.
 	Views, Behind int
 	// Away is what it said of its calls before it came; nil is nothing.

@@ -30,3 +30,12 @@ func (b *Broadcast) Notify() {
 		b.next = nil
 	}
 }
+
+// Signal wakes the single receiver of c, which must have a buffer of one. It never blocks: signals
+// that have not been received yet are merged.
+func Signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

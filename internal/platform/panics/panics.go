@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"sync/atomic"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // Recorder recovers panics. The zero value is ready, and it is safe for concurrent use.
@@ -35,12 +37,7 @@ func (p *Recorder) Catch(what string, f func()) (caught bool) {
 // Restart runs f until it returns by itself or ctx ends.
 func (p *Recorder) Restart(ctx context.Context, what string, f func()) {
 	for p.Catch(what, f) && ctx.Err() == nil {
-		timer := time.NewTimer(time.Second)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-		}
-		timer.Stop()
+		retry.Sleep(ctx, time.Second)
 	}
 }
 

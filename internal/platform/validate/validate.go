@@ -17,12 +17,11 @@ import (
 )
 
 const (
-	maxLabel      = 128  // bytes in a zone or revision
-	maxIdentifier = 512  // bytes in a string that has no other rule
-	maxText       = 4096 // bytes in diagnostic text
-	maxCSR        = 8192 // bytes in a certificate request
-	maxFeatures   = 64
-	maxElements   = 100_000 // in any other list or map
+	maxLabel      = 128     // bytes in a zone or revision
+	maxIdentifier = 512     // bytes in a string that has no other rule
+	maxText       = 4096    // bytes in diagnostic text
+	maxCSR        = 8192    // bytes in a certificate request
+	maxElements   = 100_000 // in a list or map
 )
 
 // A stringRule returns the value to use for a non-empty string, or rejects it.
@@ -122,9 +121,8 @@ func checkMessage(m protoreflect.Message) error {
 
 // field is a variable-size field and its limits.
 type field struct {
-	desc        protoreflect.FieldDescriptor
-	rule        stringRule
-	maxElements int
+	desc protoreflect.FieldDescriptor
+	rule stringRule
 }
 
 var fieldCache sync.Map // message descriptor to []field
@@ -142,14 +140,11 @@ func fieldsOf(message protoreflect.MessageDescriptor) []field {
 		if checkedByHandler[qualified] || !variable && name != "csr_pem" {
 			continue
 		}
-		f := field{desc, require(Identifier), maxElements}
+		f := field{desc, require(Identifier)}
 		for _, key := range []string{name, qualified} {
 			if rule := stringRules[key]; rule != nil {
 				f.rule = rule
 			}
-		}
-		if name == "features" {
-			f.maxElements = maxFeatures
 		}
 		fields = append(fields, f)
 	}
@@ -160,9 +155,9 @@ func fieldsOf(message protoreflect.MessageDescriptor) []field {
 func (f field) check(m protoreflect.Message) (err error) {
 	value := m.Get(f.desc)
 	switch {
-	case f.desc.IsList() && value.List().Len() > f.maxElements,
-		f.desc.IsMap() && value.Map().Len() > f.maxElements:
-		return fmt.Errorf("more than %d elements", f.maxElements)
+	case f.desc.IsList() && value.List().Len() > maxElements,
+		f.desc.IsMap() && value.Map().Len() > maxElements:
+		return fmt.Errorf("more than %d elements", maxElements)
 	case f.desc.IsList():
 		list := value.List()
 		for i := 0; i < list.Len() && err == nil; i++ {

@@ -33,7 +33,7 @@ func TestRequest_RejectsFieldsOutOfBounds(t *testing.T) {
 	for name, m := range map[string]proto.Message{
 		"nested":       &pb.HostReport{Instances: []*pb.InstanceReport{{}, {Id: long}}},
 		"list element": &pb.HostReport{Gone: []string{"\x1b[2J", "ok"}},
-		"list length":  &pb.SubscribeHello{Features: make([]string, maxFeatures+1)},
+		"list length":  &pb.HostReport{Gone: make([]string, maxElements+1)},
 		"map key":      &pb.SetTrafficRequest{Tags: map[string]string{long: "a"}},
 		"map value":    &pb.SetTrafficRequest{Tags: map[string]string{"a": long}},
 		"bytes":        &pb.RenewRequest{CsrPem: []byte(long)},

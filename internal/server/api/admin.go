@@ -100,7 +100,7 @@ func (a *API) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.Li
 			s = routing.GatewayState{Name: g.Name, Public: g.Public, Poll: g.Poll, Serves: g.Serves, Keeps: g.Keeps}
 		}
 		status, v := gatewayTo(s), subscribers[g.Name]
-		status.Views, status.ViewsBehind, status.ViewsConnected, status.ViewsMissing = int32(v.Views), int32(v.Behind), v.Connected, v.Missing
+		status.Views, status.ViewsBehind, status.ViewsConnected = int32(v.Views), int32(v.Behind), v.Connected
 		out.Gateways = append(out.Gateways, status)
 	}
 	return connect.NewResponse(out), nil

@@ -58,7 +58,7 @@ func subscriberTo(r routing.ViewHolder) *fairleadv1.SubscriberRow {
 	return &fairleadv1.SubscriberRow{
 		Stands: stands, Until: until,
 		Role: r.Role, Name: r.Name, Via: r.Via, Library: r.Library, Version: r.Version.String(), Current: r.Current, Connected: r.Connected,
-		Behind: span(r.Behind), Silent: durationpb.New(r.Silent), Objection: r.Objection, Missing: r.Missing,
+		Behind: span(r.Behind), Silent: durationpb.New(r.Silent), Objection: r.Objection,
 		Refused: span(r.Refused),
 	}
 }
