@@ -37,7 +37,7 @@ func TestAnErrorLeadsWithWhatHappenedAndTheIdentityIsInTheDebugLogOnly(t *testin
 	other := writing("another")
 	other.ID = a.ID
 	_, err := s.Apply(t.Context(), other)
-	leads(t, err, other, "invalid apply: its ID was used for other content")
+	leads(t, err, other, "invalid request: its ID was used for other content")
 
 	for cause, want := range map[error]string{
 		fmt.Errorf("%w: database or disk is full (13)", store.ErrFull): "disk is full: make room in " + folder + "; until then",
