@@ -13,7 +13,6 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
@@ -23,7 +22,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -97,18 +95,7 @@ func (c *controlRole) reporter(ctx context.Context) (func(*fairleadv1.ReportOutc
 	if err != nil {
 		return nil, err
 	}
-	r := c.discovery.Reporter(who)
-	return func(m *fairleadv1.ReportOutcomesRequest) bool {
-		calls := uint64(0)
-		seen := make([]engine.Outcome, len(m.GetRows()))
-		for i, o := range m.GetRows() {
-			calls += min(o.GetBytes(), mostCalled)
-			seen[i] = engine.Outcome{Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Refused: o.GetRefused(), Unanswered: o.GetUnanswered()}
-		}
-		r.Weighed(uint64(proto.Size(m)), calls)
-		r.From(evidence.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
-		return r.Take(m.GetNumber(), seen)
-	}, nil
+	return ingest.Handler(c.discovery.Reporter(who)), nil
 }
 
 // reporting returns a reporter's identity. It omits the host, so that the replicas of one service
@@ -120,23 +107,8 @@ func reporting(ctx context.Context) (string, error) {
 
 // merged takes in what those saw of instances who report to a relay.
 func (c *controlRole) merged(context.Context) (func(*fairleadv1.ReportMergedRequest) bool, error) {
-	r := c.discovery.Relay()
-	return func(m *fairleadv1.ReportMergedRequest) bool {
-		seen := make([]engine.MergedOutcome, len(m.GetRows()))
-		for i, o := range m.GetRows() {
-			seen[i] = engine.MergedOutcome{
-				Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Compared: o.GetCompared(), Expected: o.GetExpected(),
-				Reporters: o.GetReporters(), Hurt: o.GetHurt(), Refusing: o.GetRefusing(),
-				Apart: ingest.Apart(o), Sources: ingest.Sources(o.GetSources()),
-			}
-		}
-		r.Weighed(m.GetBytes(), min(m.GetCalls(), mostCalled*uint64(len(seen))))
-		return r.Take(engine.MergedSecond{Number: m.GetNumber(), Reports: m.GetReporters(), Callers: m.GetCallers(), Groups: ingest.Groups(m.GetGroups()), Seen: seen})
-	}, nil
+	return ingest.MergedHandler(c.discovery.Relay()), nil
 }
-
-// mostCalled bytes of one instance in a second can be honest.
-const mostCalled = 1 << 40
 
 // ready: it leads, or stands by beside a leader that is heard.
 func (c *controlRole) ready() error {

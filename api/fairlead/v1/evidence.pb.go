@@ -162,7 +162,12 @@ type OutcomeRow struct {
 	Bytes uint64 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Unanswered of the failed: their callers gave up, and the instance had sent
 	// nobody a byte for as long as they waited, while its siblings answered.
-	Unanswered    uint32 `protobuf:"varint,6,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
+	Unanswered uint32 `protobuf:"varint,6,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
+	// Total duration of the attempts that ended, whatever their result.
+	BusyMicros uint64 `protobuf:"varint,7,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
+	// Histogram of the time to first byte of successful attempts. Each entry is count * 32 + bucket.
+	// Bucket i ends at 0.5 ms * 2^(i/2); bucket 31 has no upper bound.
+	Latency       []uint64 `protobuf:"varint,8,rep,packed,name=latency,proto3" json:"latency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -237,6 +242,20 @@ func (x *OutcomeRow) GetUnanswered() uint32 {
 		return x.Unanswered
 	}
 	return 0
+}
+
+func (x *OutcomeRow) GetBusyMicros() uint64 {
+	if x != nil {
+		return x.BusyMicros
+	}
+	return 0
+}
+
+func (x *OutcomeRow) GetLatency() []uint64 {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
 }
 
 type ReportOutcomesResponse struct {
@@ -379,25 +398,18 @@ func (x *ReportMergedRequest) GetGroups() []*MergedGroup {
 type MergedRow struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	Ok       uint32                 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
-	Failed   uint32                 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// Reporters, those who fared worse here than at the siblings, and those whose
-	// connections were refused.
-	Reporters uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	Hurt      uint64 `protobuf:"fixed64,5,opt,name=hurt,proto3" json:"hurt,omitempty"`
-	Refusing  uint64 `protobuf:"fixed64,6,opt,name=refusing,proto3" json:"refusing,omitempty"`
-	// Compared results are those of reporters that also called siblings, and
-	// expected is how many thousandths of a failure these would have been there.
-	Compared uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
-	Expected uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
-	// What those saw most of whose results of the service failed in the second, by
-	// their zones, and again by their revisions; and what the others saw. All three
-	// are missing where there are no such, and of a relay that does not tell them.
-	Zones     []*MergedPart `protobuf:"bytes,9,rep,name=zones,proto3" json:"zones,omitempty"`
-	Revisions []*MergedPart `protobuf:"bytes,10,rep,name=revisions,proto3" json:"revisions,omitempty"`
-	Well      *MergedPart   `protobuf:"bytes,11,opt,name=well,proto3" json:"well,omitempty"`
-	// The identities that reported the most failures; at most 8.
-	Sources       []*FailureSource `protobuf:"bytes,12,rep,name=sources,proto3" json:"sources,omitempty"`
+	Total    *MergedPart            `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
+	// Reporters whose requests to the service mostly failed, by zone and again by revision, and the
+	// remaining reporters. All three are absent if there are no such reporters.
+	Zones     []*MergedPart `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
+	Revisions []*MergedPart `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	Well      *MergedPart   `protobuf:"bytes,5,opt,name=well,proto3" json:"well,omitempty"`
+	// Counts before the per-reporter caps.
+	Requests uint32 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
+	Errors   uint32 `protobuf:"varint,7,opt,name=errors,proto3" json:"errors,omitempty"`
+	// As in OutcomeRow.
+	BusyMicros    uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
+	Latency       []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -439,53 +451,11 @@ func (x *MergedRow) GetInstance() string {
 	return ""
 }
 
-func (x *MergedRow) GetOk() uint32 {
+func (x *MergedRow) GetTotal() *MergedPart {
 	if x != nil {
-		return x.Ok
+		return x.Total
 	}
-	return 0
-}
-
-func (x *MergedRow) GetFailed() uint32 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *MergedRow) GetReporters() uint64 {
-	if x != nil {
-		return x.Reporters
-	}
-	return 0
-}
-
-func (x *MergedRow) GetHurt() uint64 {
-	if x != nil {
-		return x.Hurt
-	}
-	return 0
-}
-
-func (x *MergedRow) GetRefusing() uint64 {
-	if x != nil {
-		return x.Refusing
-	}
-	return 0
-}
-
-func (x *MergedRow) GetCompared() uint32 {
-	if x != nil {
-		return x.Compared
-	}
-	return 0
-}
-
-func (x *MergedRow) GetExpected() uint64 {
-	if x != nil {
-		return x.Expected
-	}
-	return 0
+	return nil
 }
 
 func (x *MergedRow) GetZones() []*MergedPart {
@@ -509,9 +479,30 @@ func (x *MergedRow) GetWell() *MergedPart {
 	return nil
 }
 
-func (x *MergedRow) GetSources() []*FailureSource {
+func (x *MergedRow) GetRequests() uint32 {
 	if x != nil {
-		return x.Sources
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *MergedRow) GetErrors() uint32 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *MergedRow) GetBusyMicros() uint64 {
+	if x != nil {
+		return x.BusyMicros
+	}
+	return 0
+}
+
+func (x *MergedRow) GetLatency() []uint64 {
+	if x != nil {
+		return x.Latency
 	}
 	return nil
 }
@@ -523,7 +514,7 @@ type FailureSource struct {
 	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
 	Results  uint64 `protobuf:"varint,2,opt,name=results,proto3" json:"results,omitempty"`
 	Failed   uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// As in MergedRow.
+	// As in MergedPart.
 	Compared      uint64 `protobuf:"varint,4,opt,name=compared,proto3" json:"compared,omitempty"`
 	Expected      uint64 `protobuf:"varint,5,opt,name=expected,proto3" json:"expected,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -600,14 +591,19 @@ type MergedPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Caller is the place of the name in the batch's callers, from 1; 0 is of no
 	// name, and of those for whom there was no place.
-	Caller        uint32           `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Ok            uint32           `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
-	Failed        uint32           `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	Reporters     uint64           `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	Hurt          uint64           `protobuf:"fixed64,5,opt,name=hurt,proto3" json:"hurt,omitempty"`
-	Refusing      uint64           `protobuf:"fixed64,6,opt,name=refusing,proto3" json:"refusing,omitempty"`
-	Compared      uint32           `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
-	Expected      uint64           `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
+	Caller uint32 `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
+	Ok     uint32 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
+	Failed uint32 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	// Bit sets of all reporters, those with more failures here than at other instances, and those
+	// whose connections were refused.
+	Reporters uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
+	Hurt      uint64 `protobuf:"fixed64,5,opt,name=hurt,proto3" json:"hurt,omitempty"`
+	Refusing  uint64 `protobuf:"fixed64,6,opt,name=refusing,proto3" json:"refusing,omitempty"`
+	// Results from reporters that also called other instances, and the failures expected among them
+	// at those instances' rate, in thousandths.
+	Compared uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
+	Expected uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
+	// The identities that reported the most failures; at most 8.
 	Sources       []*FailureSource `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1556,7 +1552,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x04rows\x18\x02 \x03(\v2\x17.fairlead.v1.OutcomeRowR\x04rows\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\tR\brevision\"\xa0\x01\n" +
+	"\brevision\x18\x04 \x01(\tR\brevision\"\xdb\x01\n" +
 	"\n" +
 	"OutcomeRow\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
@@ -1566,7 +1562,10 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x06 \x01(\rR\n" +
-	"unanswered\"\x18\n" +
+	"unanswered\x12\x1f\n" +
+	"\vbusy_micros\x18\a \x01(\x04R\n" +
+	"busyMicros\x12\x18\n" +
+	"\alatency\x18\b \x03(\x04R\alatency\"\x18\n" +
 	"\x16ReportOutcomesResponse\"\xef\x01\n" +
 	"\x13ReportMergedRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12*\n" +
@@ -1575,21 +1574,18 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05calls\x18\x05 \x01(\x04R\x05calls\x12\x18\n" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x120\n" +
-	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\x9e\x03\n" +
+	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\xd8\x02\n" +
 	"\tMergedRow\x12\x1a\n" +
-	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
-	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\rR\x06failed\x12\x1c\n" +
-	"\treporters\x18\x04 \x01(\x06R\treporters\x12\x12\n" +
-	"\x04hurt\x18\x05 \x01(\x06R\x04hurt\x12\x1a\n" +
-	"\brefusing\x18\x06 \x01(\x06R\brefusing\x12\x1a\n" +
-	"\bcompared\x18\a \x01(\rR\bcompared\x12\x1a\n" +
-	"\bexpected\x18\b \x01(\x04R\bexpected\x12-\n" +
-	"\x05zones\x18\t \x03(\v2\x17.fairlead.v1.MergedPartR\x05zones\x125\n" +
-	"\trevisions\x18\n" +
-	" \x03(\v2\x17.fairlead.v1.MergedPartR\trevisions\x12+\n" +
-	"\x04well\x18\v \x01(\v2\x17.fairlead.v1.MergedPartR\x04well\x124\n" +
-	"\asources\x18\f \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\"\x95\x01\n" +
+	"\binstance\x18\x01 \x01(\tR\binstance\x12-\n" +
+	"\x05total\x18\x02 \x01(\v2\x17.fairlead.v1.MergedPartR\x05total\x12-\n" +
+	"\x05zones\x18\x03 \x03(\v2\x17.fairlead.v1.MergedPartR\x05zones\x125\n" +
+	"\trevisions\x18\x04 \x03(\v2\x17.fairlead.v1.MergedPartR\trevisions\x12+\n" +
+	"\x04well\x18\x05 \x01(\v2\x17.fairlead.v1.MergedPartR\x04well\x12\x1a\n" +
+	"\brequests\x18\x06 \x01(\rR\brequests\x12\x16\n" +
+	"\x06errors\x18\a \x01(\rR\x06errors\x12\x1f\n" +
+	"\vbusy_micros\x18\b \x01(\x04R\n" +
+	"busyMicros\x12\x18\n" +
+	"\alatency\x18\t \x03(\x04R\alatency\"\x95\x01\n" +
 	"\rFailureSource\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
 	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
@@ -1719,10 +1715,10 @@ var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.OutcomeRow
 	5,  // 1: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedRow
 	8,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.MergedGroup
-	7,  // 3: fairlead.v1.MergedRow.zones:type_name -> fairlead.v1.MergedPart
-	7,  // 4: fairlead.v1.MergedRow.revisions:type_name -> fairlead.v1.MergedPart
-	7,  // 5: fairlead.v1.MergedRow.well:type_name -> fairlead.v1.MergedPart
-	6,  // 6: fairlead.v1.MergedRow.sources:type_name -> fairlead.v1.FailureSource
+	7,  // 3: fairlead.v1.MergedRow.total:type_name -> fairlead.v1.MergedPart
+	7,  // 4: fairlead.v1.MergedRow.zones:type_name -> fairlead.v1.MergedPart
+	7,  // 5: fairlead.v1.MergedRow.revisions:type_name -> fairlead.v1.MergedPart
+	7,  // 6: fairlead.v1.MergedRow.well:type_name -> fairlead.v1.MergedPart
 	6,  // 7: fairlead.v1.MergedPart.sources:type_name -> fairlead.v1.FailureSource
 	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
 	12, // 9: fairlead.v1.ProbeRequest.looks:type_name -> fairlead.v1.ProbeLooks

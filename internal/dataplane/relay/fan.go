@@ -13,7 +13,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -24,7 +24,7 @@ type fan struct {
 	log *slog.Logger
 
 	mu        sync.Mutex
-	merger    *evidence.Merger
+	merger    *outcome.Merger
 	services  map[string]string        // :: instance → its service
 	views     map[string]*view.Service // :: service → by which services was made
 	bytes     uint64                   // of the reports of this second
@@ -36,7 +36,7 @@ type fan struct {
 
 func newFan(log *slog.Logger) *fan {
 	f := &fan{log: log, services: map[string]string{}, views: map[string]*view.Service{}}
-	f.merger = evidence.NewMerger(func(instance string) (string, bool) {
+	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
 		s, ok := f.services[instance]
 		return s, ok
 	})
@@ -75,9 +75,9 @@ func (f *fan) forget(service string) {
 
 // reporter begins a stream of one reporter.
 func (f *fan) reporter(identity string, by authz.Caller) func(*pb.ReportOutcomesRequest) bool {
-	t := evidence.NewTeller(identity)
+	t := outcome.NewStream(identity)
 	return func(m *pb.ReportOutcomesRequest) bool {
-		seen, calls := make([]evidence.Seen, 0, len(m.GetRows())), uint64(0)
+		allowed := make([]*pb.OutcomeRow, 0, len(m.GetRows()))
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, o := range m.GetRows() {
@@ -85,37 +85,29 @@ func (f *fan) reporter(identity string, by authz.Caller) func(*pb.ReportOutcomes
 				f.forbidden++
 				continue
 			}
-			calls += min(o.GetBytes(), mostCalled)
-			seen = append(seen, evidence.Seen{Instance: o.GetInstance(), OK: o.GetOk(), Failed: o.GetFailed(), Refused: o.GetRefused()})
+			allowed = append(allowed, o)
 		}
+		seen, calls := ingest.DecodeRows(allowed)
 		f.bytes += uint64(proto.Size(m))
 		f.calls += calls
-		t.From(evidence.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
+		t.From(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
 		f.merger.Take(t, m.GetNumber(), seen)
 		return true
 	}
 }
-
-// mostCalled bytes of one instance in a second can be honest.
-const mostCalled = 1 << 40
 
 // seal ends the second; nil is nothing to tell.
 func (f *fan) seal() *pb.ReportMergedRequest {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	second := f.merger.Seal()
-	m := &pb.ReportMergedRequest{Callers: second.Callers, Groups: ingest.ToGroups(second.Groups), Reporters: uint32(second.Reports), Bytes: f.bytes, Calls: f.calls}
-	f.bytes, f.calls = 0, 0
-	told := second.Rows[:min(len(second.Rows), evidence.MaxMerged)]
-	f.dropped += uint64(len(second.Rows) - len(told))
-	for _, x := range told {
-		row := &pb.MergedRow{
-			Instance: x.Instance, Ok: x.OK, Failed: x.Failed, Reporters: uint64(x.Reporters), Hurt: uint64(x.Hurt), Refusing: uint64(x.Refusing),
-			Compared: x.Compared, Expected: x.Expected, Sources: ingest.ToSources(x.Sources),
-		}
-		ingest.ToApart(row, x.Apart)
-		m.Rows = append(m.Rows, row)
+	if excess := len(second.Rows) - outcome.MaxMerged; excess > 0 {
+		f.dropped += uint64(excess)
+		second.Rows = second.Rows[:outcome.MaxMerged]
 	}
+	m := ingest.EncodeMerged(second)
+	m.Bytes, m.Calls = f.bytes, f.calls
+	f.bytes, f.calls = 0, 0
 	if len(m.Rows) == 0 {
 		return nil
 	}

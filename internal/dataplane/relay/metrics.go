@@ -3,7 +3,7 @@ package relay
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // Metrics tell of a relay when they are asked for.
@@ -57,7 +57,7 @@ func (m Metrics) Collect(ch chan<- prometheus.Metric) {
 	r.fan.mu.Lock()
 	defer r.fan.mu.Unlock()
 	count(droppedDesc, r.fan.dropped)
-	count(discardedDesc, r.fan.forbidden, string(evidence.NotAllowed))
+	count(discardedDesc, r.fan.forbidden, string(outcome.NotAllowed))
 	for why, n := range r.fan.merger.Discarded() {
 		count(discardedDesc, n, string(why))
 	}

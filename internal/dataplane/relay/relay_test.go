@@ -353,9 +353,9 @@ func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 					named[m.GetCallers()[p.GetCaller()-1]] = true
 				}
 				if rows++; row.GetInstance() == "a0000" {
-					failed += row.GetFailed()
+					failed += row.GetTotal().GetFailed()
 				} else {
-					ok += row.GetOk()
+					ok += row.GetTotal().GetOk()
 				}
 			}
 		case <-time.After(patience):

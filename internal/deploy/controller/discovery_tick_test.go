@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
@@ -144,7 +145,7 @@ type tickFleet struct {
 type tickClient struct {
 	service  string
 	reporter *engine.Reporter
-	outcomes []engine.Outcome
+	outcomes []outcome.Observation
 }
 
 func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickFleet {
@@ -222,7 +223,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 				Id: fmt.Sprintf("%026d", i), Service: name, Revision: rev.Name, Slot: slot,
 				Address: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), State: string(workload.InstanceLive),
 			}
-			c.outcomes = append(c.outcomes, engine.Outcome{Instance: f.instances[i].GetId(), OK: 20})
+			c.outcomes = append(c.outcomes, outcome.Observation{Instance: f.instances[i].GetId(), OK: 20})
 		}
 		split := routetable.Split{Revision: rev.Name, Percent: 100, Group: rev.Name, Allowed: []string{rev.Name}}
 		route := routetable.Route{Service: name, Splits: []routetable.Split{split}}

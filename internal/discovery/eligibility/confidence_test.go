@@ -1,10 +1,14 @@
 package eligibility
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
 
 func TestConfidenceCountsTheClassesThatAreNotSilentAndTellsTheAgeOfTheNewestSample(t *testing.T) {
 	c := Default()
-	all := Evidence{Probes: []Probe{{Prober: 1}}, Self: &Self{Ready: true}, Outcomes: []Outcomes{{OK: 9, Reporters: 1}}}
+	all := Evidence{Probes: []Probe{{Prober: 1}}, Self: &Self{Ready: true}, Outcomes: []outcome.Outcomes{{OK: 9, Reporters: 1}}}
 	quiet := Evidence{Probes: []Probe{{Prober: 1}}}
 	for _, x := range []struct {
 		name    string

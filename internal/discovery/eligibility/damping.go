@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // Damped is how many seconds damping adds between the first bad sample and the
@@ -55,11 +57,11 @@ func (c *Terms) byOutcomes(fails Permille) int {
 	const rate = 1000
 	s := State{}
 	for i := range int64(horizon) {
-		s.Outcomes.see(c, Outcomes{OK: rate, Compared: rate, Reporters: 3}, i+1)
+		s.Outcomes.see(c, outcome.Outcomes{OK: rate, Compared: rate, Reporters: 3}, i+1)
 	}
 	for i := range int64(horizon) {
 		now, bad := horizon+i+1, uint32(fails)*rate/1000
-		s.Outcomes.see(c, Outcomes{OK: rate - bad, Failed: bad, Compared: rate, PeerResults: rate, Reporters: 3, Hurt: 3}, now)
+		s.Outcomes.see(c, outcome.Outcomes{OK: rate - bad, Failed: bad, Compared: rate, PeerResults: rate, Reporters: 3, Hurt: 3}, now)
 		if l := s.look(c, now); slices.Contains([]Blocker{NotBlocked, ProbesRequired}, l.blocker(c)) {
 			return int(i) + 1
 		}

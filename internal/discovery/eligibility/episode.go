@@ -1,15 +1,19 @@
 package eligibility
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
 
 // Episode accumulates results for as long as an instance fails more often than its peers. It is
 // bounded by the number of results rather than by time, so low traffic delays detection but does
 // not prevent it. Copies of a [State] share it, so it is immutable.
 type Episode struct {
 	Start int64 // tick
-	Sample
+	outcome.Sample
 	PeerResults, PeerFailed uint64 // at the service's other instances during the episode
-	Sources                 Sources
+	Sources                 outcome.Sources
 }
 
 const (
@@ -26,7 +30,7 @@ const (
 
 // extend returns the episode after one more row, or nil if the instance does not stand out.
 // The receiver may be nil.
-func (e *Episode) extend(c *Terms, x *Outcomes, now int64) *Episode {
+func (e *Episode) extend(c *Terms, x *outcome.Outcomes, now int64) *Episode {
 	if e == nil && x.Failed == 0 {
 		return nil
 	}
@@ -37,10 +41,10 @@ func (e *Episode) extend(c *Terms, x *Outcomes, now int64) *Episode {
 	if next.Results > maxEpisodeResults {
 		next.halve()
 	}
-	next.Sample = next.plus(x.Sample())
+	next.Sample = next.Plus(x.Sample())
 	next.PeerResults += uint64(x.PeerResults)
 	next.PeerFailed += uint64(x.PeerFailed)
-	if next.failureRate() < max(c.In, next.baseline(next.Sample)+c.Worse/2) {
+	if failureRate(next.Sample) < max(c.In, next.baseline(next.Sample)+c.Worse/2) {
 		return nil
 	}
 	next.Sources = next.Sources.Merge(x.Sources)
@@ -48,18 +52,18 @@ func (e *Episode) extend(c *Terms, x *Outcomes, now int64) *Episode {
 }
 
 func (e *Episode) halve() {
-	e.Sample, e.PeerResults, e.PeerFailed = e.halved(), e.PeerResults/2, e.PeerFailed/2
+	e.Sample, e.PeerResults, e.PeerFailed = e.Halved(), e.PeerResults/2, e.PeerFailed/2
 	e.Sources = slices.Clone(e.Sources)
 	for i := range e.Sources {
-		e.Sources[i].Sample = e.Sources[i].halved()
+		e.Sources[i].Sample = e.Sources[i].Halved()
 	}
-	e.Sources = slices.DeleteFunc(e.Sources, func(s Source) bool { return s.Failed == 0 })
+	e.Sources = slices.DeleteFunc(e.Sources, func(s outcome.Source) bool { return s.Failed == 0 })
 }
 
 // baseline is the failure rate that s would have at a typical peer: the higher of the peers' rate
 // over the episode, and their rate for the same reporters in the same seconds. The first exists at
 // any traffic level. The second accounts for faulty clients and for the start of a shared outage.
-func (e *Episode) baseline(s Sample) Permille {
+func (e *Episode) baseline(s outcome.Sample) Permille {
 	rate := share(sum(e.PeerFailed), sum(e.PeerResults))
 	if 2*s.Compared >= s.Results {
 		rate = max(rate, share(sum(s.Expected), sum(s.Compared*1000)))
@@ -68,8 +72,8 @@ func (e *Episode) baseline(s Sample) Permille {
 }
 
 // exceedsBaseline is a two-proportion z-test of s, which is all or part of the episode's sample.
-func (e *Episode) exceedsBaseline(s Sample, z uint64) bool {
-	rate, baseline := uint64(s.failureRate()), uint64(e.baseline(s))
+func (e *Episode) exceedsBaseline(s outcome.Sample, z uint64) bool {
+	rate, baseline := uint64(failureRate(s)), uint64(e.baseline(s))
 	if rate <= baseline {
 		return false
 	}
@@ -84,17 +88,19 @@ func (e *Episode) exceedsBaseline(s Sample, z uint64) bool {
 // corroborated reports whether the evidence holds without the workload identity that reported the
 // most failures. Counting reporters would not do: any stray error would confirm a false report.
 func (e *Episode) corroborated(c *Terms, z uint64) bool {
-	i := slices.IndexFunc(e.Sources, func(s Source) bool { return !s.isGateway() })
+	i := slices.IndexFunc(e.Sources, func(s outcome.Source) bool { return !s.IsGateway() })
 	if i < 0 {
 		return true
 	}
-	rest := e.minus(e.Sources[i].Sample)
-	return rest.failureRate() >= c.In && e.exceedsBaseline(rest, z)
+	rest := e.Minus(e.Sources[i].Sample)
+	return failureRate(rest) >= c.In && e.exceedsBaseline(rest, z)
 }
 
-func (e *Episode) sources() Sources {
+func (e *Episode) sources() outcome.Sources {
 	if e == nil {
 		return nil
 	}
 	return e.Sources
 }
+
+func failureRate(s outcome.Sample) Permille { return share(sum(s.Failed), sum(s.Results)) }

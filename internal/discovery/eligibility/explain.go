@@ -24,9 +24,9 @@ func (s *State) Explain(c *Terms, now int64) Account {
 	}
 	switch {
 	case s.Rule == RefusedToCallers:
-		why += s.Outcomes.RefusalSources.attribution()
+		why += s.Outcomes.RefusalSources.Attribution()
 	case blocker != NotBlocked || s.removedByCallers() || s.Rule == FailingProbes:
-		why += s.Outcomes.Episode.sources().attribution()
+		why += s.Outcomes.Episode.sources().Attribution()
 	}
 	return Account{
 		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,

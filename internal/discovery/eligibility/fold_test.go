@@ -7,6 +7,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // draw makes any evidence at all, also such as no honest witness would give.
@@ -27,13 +29,13 @@ func draw(t *rapid.T) Evidence {
 	if rapid.Bool().Draw(t, "calls") {
 		count := rapid.OneOf(rapid.Uint32Range(0, 100), rapid.Uint32())
 		sketch := rapid.OneOf(rapid.Uint64Range(0, 7), rapid.Uint64())
-		e.Outcomes = []Outcomes{{
+		e.Outcomes = []outcome.Outcomes{{
 			Span: rapid.Uint8().Draw(t, "span"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Compared: count.Draw(t, "compared"),
-			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: Sketch(sketch.Draw(t, "reporters")), Hurt: Sketch(sketch.Draw(t, "hurt")), Refusing: Sketch(sketch.Draw(t, "refusing")),
+			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.Sketch(sketch.Draw(t, "reporters")), Hurt: outcome.Sketch(sketch.Draw(t, "hurt")), Refusing: outcome.Sketch(sketch.Draw(t, "refusing")),
 			PeerResults: count.Draw(t, "peer results"), PeerFailed: count.Draw(t, "peer failures"),
 		}}
 		identity := rapid.SampledFrom([]string{"gateway/g", "service/a", "service/b"}).Draw(t, "source")
-		e.Outcomes[0].Sources = Sources{{identity, e.Outcomes[0].Sample()}}
+		e.Outcomes[0].Sources = outcome.Sources{{Identity: identity, Sample: e.Outcomes[0].Sample()}}
 	}
 	return e
 }
@@ -220,9 +222,9 @@ func TestACleanRunToldAtOnceWeighsAsMuchAsToldSecondBySecond(t *testing.T) {
 	c := Prepare(Default())
 	one, ten := Called{}, Called{}
 	for now := int64(1); now <= 100; now++ {
-		one.see(c, Outcomes{OK: 20, Span: 1}, now)
+		one.see(c, outcome.Outcomes{OK: 20, Span: 1}, now)
 		if now%10 == 0 {
-			ten.see(c, Outcomes{OK: 200, Span: 10}, now)
+			ten.see(c, outcome.Outcomes{OK: 200, Span: 10}, now)
 		}
 	}
 	if a, b := one.Results>>16, ten.Results>>16; a-b > a/100 {
@@ -232,7 +234,7 @@ func TestACleanRunToldAtOnceWeighsAsMuchAsToldSecondBySecond(t *testing.T) {
 
 func BenchmarkFold(b *testing.B) {
 	c, s, now := Prepare(Default()), State{Born: 1}, int64(0)
-	e := Evidence{Outcomes: []Outcomes{{OK: 100, Failed: 1, Compared: 101, Expected: 1010, Reporters: 7, Hurt: 1}}}
+	e := Evidence{Outcomes: []outcome.Outcomes{{OK: 100, Failed: 1, Compared: 101, Expected: 1010, Reporters: 7, Hurt: 1}}}
 	b.ReportAllocs()
 	for b.Loop() {
 		now++

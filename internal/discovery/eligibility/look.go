@@ -3,21 +3,23 @@ package eligibility
 import (
 	"math"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // look is what the classes say at one moment.
 type look struct {
 	probesSilent, selfSilent, callersSilent, allSilent bool
 
-	bad        Permille // share of the probers' looks that failed
-	failed     Permille // share of the callers' results that failed
-	worse      Permille // by how much that is more than at siblings under the same reporters
-	compared   bool     // siblings were called as well, and did well or not
-	siblings   Permille // share of failures expected of siblings
-	count      uint32   // the callers' results in the last ten to twenty seconds
-	unanswered uint32   // of these
-	reporters  Sketch   // who they were
-	hurt       Sketch   // who of them fared worse here
+	bad        Permille       // share of the probers' looks that failed
+	failed     Permille       // share of the callers' results that failed
+	worse      Permille       // by how much that is more than at siblings under the same reporters
+	compared   bool           // siblings were called as well, and did well or not
+	siblings   Permille       // share of failures expected of siblings
+	count      uint32         // the callers' results in the last ten to twenty seconds
+	unanswered uint32         // of these
+	reporters  outcome.Sketch // who they were
+	hurt       outcome.Sketch // who of them fared worse here
 	sufficient bool
 	quorum     bool // enough of the reporters fared worse here
 
@@ -68,12 +70,12 @@ func (l *look) addEpisode(c *Terms, s *State) {
 	}
 	l.significant = e.exceedsBaseline(e.Sample, outlierZ-discount)
 	l.corroborated = e.corroborated(c, corroborationZ-discount)
-	if len(e.Sources) > 0 && e.Sources[0].isGateway() { // a gateway represents many clients
+	if len(e.Sources) > 0 && e.Sources[0].IsGateway() { // a gateway represents many clients
 		l.quorum = true
 	}
 	l.accumulated = !l.callersSilent && !l.sufficient && l.count > 0 && enough
 	if l.accumulated {
-		l.failed = e.failureRate()
+		l.failed = failureRate(e.Sample)
 	}
 	if l.accumulated || !l.compared {
 		l.siblings, l.compared = e.baseline(e.Sample), e.PeerResults > 0

@@ -1,10 +1,14 @@
 package eligibility
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
 
 // rampOf folds looks every five seconds and returns the share of its weight
 // that the ramp leaves the instance after each second.
-func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func(now int64) Outcomes) (shares []Permille, s State) {
+func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func(now int64) outcome.Outcomes) (shares []Permille, s State) {
 	terms := Prepare(c)
 	s.Born = 1
 	for now := int64(1); now <= seconds; now++ {
@@ -14,7 +18,7 @@ func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func
 			e.Self = &Self{Ready: true}
 		}
 		if o := calls(now); o.OK+o.Failed > 0 {
-			e.Outcomes = []Outcomes{o}
+			e.Outcomes = []outcome.Outcomes{o}
 		}
 		s.Fold(terms, e, Facts{}, now)
 		shares = append(shares, s.Ramped(terms))
@@ -24,7 +28,7 @@ func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func
 
 func always(int64) Result { return Good }
 
-func nobodyCalls(int64) Outcomes { return Outcomes{} }
+func nobodyCalls(int64) outcome.Outcomes { return outcome.Outcomes{} }
 
 func TestANewInstanceRampsInStepsOverItsMinute(t *testing.T) {
 	shares, s := rampOf(Default(), 62, always, nobodyCalls)
@@ -65,12 +69,12 @@ func TestAServiceWithoutARampHasItsWholeWeightAtOnce(t *testing.T) {
 }
 
 func TestOneRequestAMinuteDoesNotStarveARamp(t *testing.T) {
-	for name, o := range map[string]Outcomes{"that succeeds": {Span: 1, OK: 1, Reporters: 1}, "that fails": {Span: 1, Failed: 1, Reporters: 1, Hurt: 1}} {
-		shares, _ := rampOf(Default(), 70, always, func(now int64) Outcomes {
+	for name, o := range map[string]outcome.Outcomes{"that succeeds": {Span: 1, OK: 1, Reporters: 1}, "that fails": {Span: 1, Failed: 1, Reporters: 1, Hurt: 1}} {
+		shares, _ := rampOf(Default(), 70, always, func(now int64) outcome.Outcomes {
 			if now%60 == 30 {
 				return o
 			}
-			return Outcomes{}
+			return outcome.Outcomes{}
 		})
 		if shares[69] != 1000 {
 			t.Errorf("one request a minute %s: it has %s of its weight", name, percent(shares[69]))

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 var update = flag.Bool("update", false, "rewrite the scripts' output; commit it only if you understand what changed it")
@@ -176,7 +178,7 @@ func (s *script) what(e *Evidence, at int64, words []string) error {
 // many of them, sib= the share of failures at siblings, alone without any.
 // The reporters are workloads unless the line has the word gateway.
 func calls(e *Evidence, words []string) error {
-	o, role := &Outcomes{Span: 1}, "service/w"
+	o, role := &outcome.Outcomes{Span: 1}, "service/w"
 	reporters, hurt, refused, sib, alone := 3, 0, 0, 0, false
 	for _, w := range words {
 		k, v, _ := strings.Cut(w, "=")
@@ -212,7 +214,7 @@ func calls(e *Evidence, words []string) error {
 			return fmt.Errorf("no %q", k)
 		}
 	}
-	first := func(n int) (s Sketch) {
+	first := func(n int) (s outcome.Sketch) {
 		for i := range n {
 			s = s.With(uint64(i))
 		}
@@ -226,7 +228,7 @@ func calls(e *Evidence, words []string) error {
 	}
 	for i := range hurt { // the failures are divided evenly
 		n := (uint64(o.Failed) + uint64(i)) / uint64(hurt)
-		o.Sources = o.Sources.Merge(Sources{{fmt.Sprint(role, i+1), Sample{Results: n, Failed: n}}})
+		o.Sources = o.Sources.Merge(outcome.Sources{{Identity: fmt.Sprint(role, i+1), Sample: outcome.Sample{Results: n, Failed: n}}})
 	}
 	e.Outcomes = append(e.Outcomes, *o)
 	return nil

@@ -1,5 +1,7 @@
 package eligibility
 
+import "github.com/fairlead-platform/fairlead/internal/model/outcome"
+
 // State is all that is remembered of one instance between ticks. Its zero
 // value with Born set is an instance that was just entered. It is plain data:
 // the record of a transition carries it, and a rebuild starts from it.
@@ -77,10 +79,10 @@ type Called struct {
 
 	// Two windows of ten seconds, that of At and the one before.
 	Count, Unanswered         [2]uint32
-	Reporters, Hurt, Refusing [2]Sketch
+	Reporters, Hurt, Refusing [2]outcome.Sketch
 
-	Episode        *Episode `json:",omitempty"` // nil unless the instance fails more than its peers
-	RefusalSources Sources  `json:",omitempty"` // of the latest rows with refused connections
+	Episode        *Episode        `json:",omitempty"` // nil unless the instance fails more than its peers
+	RefusalSources outcome.Sources `json:",omitempty"` // of the latest rows with refused connections
 
 	Charged *LastCharged `json:",omitempty"` // it is never changed; nil is never
 }
@@ -194,8 +196,8 @@ func (s *SelfState) see(c *Terms, x Self, now int64) {
 	}
 }
 
-func (o *Called) see(c *Terms, x Outcomes, now int64) {
-	x = x.bounded()
+func (o *Called) see(c *Terms, x outcome.Outcomes, now int64) {
+	x = bounded(x)
 	o.turn(now)
 	if now-o.Last > maxEpisodeGap {
 		o.Episode = nil
@@ -237,24 +239,11 @@ func (o *Called) see(c *Terms, x Outcomes, now int64) {
 	case x.OK > 0:
 		o.Refused = 0
 		if now > o.Shut+1 { // what went well before a refusal may be told with it, or a second later
-			o.Refusing = [2]Sketch{}
+			o.Refusing = [2]outcome.Sketch{}
 		}
 	case o.Refused == 0 && several(o.Refusing[0]|o.Refusing[1], x.Reporters):
 		o.Refused = now
 	}
-}
-
-// bounded is the row with counts that no honest second exceeds, so that their
-// sums cannot overflow.
-func (x Outcomes) bounded() Outcomes {
-	const most = 1 << 24
-	x.OK, x.Failed = min(x.OK, most), min(x.Failed, most)
-	x.Compared = min(x.Compared, x.OK+x.Failed)
-	x.Expected = min(x.Expected, uint64(x.Compared)*1000)
-	if x.Failed == 0 {
-		x.Hurt, x.Refusing = 0, 0
-	}
-	return x
 }
 
 // turn moves on to the window of now.
@@ -272,7 +261,7 @@ func (o *Called) turn(now int64) {
 
 // recent is what the current window and the one before hold at a tick, without
 // moving on.
-func (o *Called) recent(at int64) (count, unanswered uint32, reporters, hurt Sketch) {
+func (o *Called) recent(at int64) (count, unanswered uint32, reporters, hurt outcome.Sketch) {
 	switch at/window - o.At/window {
 	case 0:
 		return o.Count[0] + o.Count[1], o.Unanswered[0] + o.Unanswered[1], o.Reporters[0] | o.Reporters[1], o.Hurt[0] | o.Hurt[1]
@@ -284,10 +273,23 @@ func (o *Called) recent(at int64) (count, unanswered uint32, reporters, hurt Ske
 
 // several reports whether enough of the reporters say so: two at least, and a
 // quarter of them.
-func several(some, all Sketch) bool {
+func several(some, all outcome.Sketch) bool {
 	n := some.Count()
 	return n >= 2 && 4*n >= all.Count()
 }
 
 // forget drops what callers saw: a trial judges by what it sees itself.
 func (o *Called) forget(now int64) { *o = Called{At: now} }
+
+// bounded is the row with counts that no honest second exceeds, so that their
+// sums cannot overflow.
+func bounded(x outcome.Outcomes) outcome.Outcomes {
+	const most = 1 << 24
+	x.OK, x.Failed = min(x.OK, most), min(x.Failed, most)
+	x.Compared = min(x.Compared, x.OK+x.Failed)
+	x.Expected = min(x.Expected, uint64(x.Compared)*1000)
+	if x.Failed == 0 {
+		x.Hurt, x.Refusing = 0, 0
+	}
+	return x
+}

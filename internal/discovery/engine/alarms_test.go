@@ -12,8 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -167,18 +167,18 @@ func TestAZoneOfCallersThatFailsEverywhereIsAnAlarmAndNobodyLeaves(t *testing.T)
 		callers := map[string]*Reporter{}
 		for _, zone := range []string{"a", "b", "c"} {
 			callers[zone] = l.Reporter("caller/" + zone)
-			callers[zone].From(evidence.Caller{Zone: zone, Revision: "shop-00001"})
+			callers[zone].From(outcome.Caller{Zone: zone, Revision: "shop-00001"})
 		}
 		number := uint64(0)
 		seconds := func(n int, bad string) {
 			for range n {
 				number++
 				for zone, c := range callers {
-					seen := []Outcome{}
+					seen := []outcome.Observation{}
 					for _, id := range []string{"i1", "i2", "i3"} {
-						o := Outcome{Instance: id, OK: 10}
+						o := outcome.Observation{Instance: id, OK: 10}
 						if zone == bad {
-							o = Outcome{Instance: id, Failed: 10, Refused: 10}
+							o = outcome.Observation{Instance: id, Failed: 10, Refused: 10}
 						}
 						seen = append(seen, o)
 					}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -25,11 +26,11 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 		t.enter(x)
 	}
 	reporters := make([]*Reporter, instances)
-	seen := make([][]Outcome, len(reporters))
+	seen := make([][]outcome.Observation, len(reporters))
 	for i := range reporters {
 		reporters[i] = p.Reporter(fmt.Sprint("caller/", i))
 		for k := range perBatch {
-			seen[i] = append(seen[i], Outcome{Instance: ids[(i*7919+k*450)%instances], OK: 10})
+			seen[i] = append(seen[i], outcome.Observation{Instance: ids[(i*7919+k*450)%instances], OK: 10})
 		}
 	}
 	n := 0

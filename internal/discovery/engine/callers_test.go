@@ -6,8 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -30,8 +30,8 @@ func TestTheCallersThatAPolicyAllowsAreInTheViewAndReportsOfOthersAreDiscardedAn
 		if v := l.View("s"); !slices.Equal(v.Callers, p.AllowedCallers) || v.Version == before {
 			t.Errorf("the view allows %v at %s, after %s", v.Callers, v.Version, before)
 		}
-		discarded := func() uint64 { return l.current().ingest.Discarded()[evidence.NotAllowed] }
-		seen := []Outcome{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
+		discarded := func() uint64 { return l.current().ingest.Discarded()[outcome.NotAllowed] }
+		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
 		for identity, allowed := range map[string]bool{"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false} {
 			was := discarded()
 			if !l.Reporter(identity).Take(1, seen) {
@@ -86,9 +86,9 @@ func TestAStreamIsTakenByWhatItNamesWhateverItNamedTheSecondBefore(t *testing.T)
 		synctest.Wait()
 		c := l.Reporter("gateway/g")
 		for second, names := range [][]string{{"i1", "i2"}, {"i1", "i2"}, {"i2", "i1", "i3"}, {"unknown", "i1"}, {"i3"}, {"i1", "i2", "i3"}} {
-			var seen []Outcome
+			var seen []outcome.Observation
 			for _, id := range names {
-				seen = append(seen, Outcome{Instance: id, OK: 1})
+				seen = append(seen, outcome.Observation{Instance: id, OK: 1})
 			}
 			if !c.Take(uint64(second+1), seen) {
 				t.Fatal("nothing was taken")

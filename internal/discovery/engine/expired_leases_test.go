@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
@@ -43,9 +44,9 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 				time.Sleep(time.Second)
 				ids := l.register(t, 20)
 				l.renewing(t, ids, time.Minute)
-				var successes []Outcome
+				var successes []outcome.Observation
 				for _, id := range ids {
-					successes = append(successes, Outcome{Instance: id, OK: 5})
+					successes = append(successes, outcome.Observation{Instance: id, OK: 5})
 				}
 				reporter := l.Reporter("gateway/1")
 				var client *viewcache.HeldService

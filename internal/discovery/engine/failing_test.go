@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 func TestAServiceAllOfWhoseInstancesFailTheirCallersIsAnAlarmAndNobodyLeaves(t *testing.T) {
@@ -19,12 +21,12 @@ func TestAServiceAllOfWhoseInstancesFailTheirCallersIsAnAlarmAndNobodyLeaves(t *
 		seconds := func(n int, failing ...string) {
 			for range n {
 				number++
-				seen := []Outcome{}
+				seen := []outcome.Observation{}
 				for _, id := range []string{"i1", "i2", "i3"} {
-					o := Outcome{Instance: id, OK: 10}
+					o := outcome.Observation{Instance: id, OK: 10}
 					for _, f := range failing {
 						if f == id {
-							o = Outcome{Instance: id, Failed: 10}
+							o = outcome.Observation{Instance: id, Failed: 10}
 						}
 					}
 					seen = append(seen, o)
@@ -82,7 +84,7 @@ func TestAServiceThatIsGoneIsForgottenAndHasNoAlarm(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c := l.Reporter("gateway/g")
 		for number := range uint64(20) {
-			c.Take(number+1, []Outcome{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
+			c.Take(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
 			time.Sleep(time.Second)
 		}
 		r.hosts.edit(func() { r.hosts.all = nil })

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // watcher is a prober that says what the test has it say.
@@ -98,7 +99,7 @@ func TestWhatTwoCallersAreRefusedLeavesTheViewWithinTheWindow(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
-		seen := []Outcome{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
+		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
 		a.Take(1, seen)
 		b.Take(1, seen)
 		time.Sleep(window)
@@ -114,7 +115,7 @@ func TestALeaderThatEndsRightAfterAnEarlyVerdictIsFollowedByOneOfTheSameVerdict(
 		r.hosts.run(4)
 		first := r.begin()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
-		seen := []Outcome{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
+		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
 		first.Reporter("gateway/a").Take(1, seen)
 		first.Reporter("gateway/b").Take(1, seen)
 		time.Sleep(window)
@@ -143,18 +144,18 @@ func TestABusyPortThatRefusesTwoGatewaysIsOutOnceNobodyGetsThrough(t *testing.T)
 			defer l.stop()
 			time.Sleep(2 * time.Second)
 			gateways, number := []*Reporter{l.Reporter("gateway/a"), l.Reporter("gateway/b")}, uint64(0)
-			second := func(i1 ...Outcome) {
+			second := func(i1 ...outcome.Observation) {
 				number++
 				for _, g := range gateways {
-					g.Take(number, append(i1, Outcome{Instance: "i2", OK: 20}, Outcome{Instance: "i3", OK: 20}, Outcome{Instance: "i4", OK: 20}))
+					g.Take(number, append(i1, outcome.Observation{Instance: "i2", OK: 20}, outcome.Observation{Instance: "i3", OK: 20}, outcome.Observation{Instance: "i4", OK: 20}))
 				}
 				time.Sleep(time.Second)
 			}
-			well := Outcome{Instance: "i1", OK: 20}
+			well := outcome.Observation{Instance: "i1", OK: 20}
 			for range 30 {
 				second(well)
 			}
-			second(Outcome{Instance: "i1", OK: 12, Failed: 1, Refused: 1})
+			second(outcome.Observation{Instance: "i1", OK: 12, Failed: 1, Refused: 1})
 			for range 2 {
 				if closed {
 					second()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -245,7 +246,7 @@ func TestAThirdPartysEndpointsAreServedWithHealthUnknownAndLeaveByOutcomesAlone(
 		for n := range uint64(30) {
 			time.Sleep(time.Second)
 			for _, c := range callers {
-				c.Take(n+1, []Outcome{{Instance: "e1", OK: 10, Failed: 10}, {Instance: "e2", OK: 20}, {Instance: "e3", OK: 20}})
+				c.Take(n+1, []outcome.Observation{{Instance: "e1", OK: 10, Failed: 10}, {Instance: "e2", OK: 20}, {Instance: "e3", OK: 20}})
 			}
 		}
 		synctest.Wait()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -215,7 +216,7 @@ func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
 	}
 	s.heard()
 	if number <= s.last {
-		t.ingest.Discard(evidence.Repeated, len(looks))
+		t.ingest.Discard(outcome.Repeated, len(looks))
 		return true
 	}
 	s.last = number

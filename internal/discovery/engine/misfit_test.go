@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // unfit are the classes by which the profile does not fit, as the metric shows them,
@@ -61,7 +62,7 @@ func TestAProfileThatDoesNotFitWhatComesIsAFindingThatSaysWhatToDoAndAMetric(t *
 				caller := l.Reporter("caller/a")
 				for n := range 40 {
 					if c.called {
-						caller.Take(uint64(n+1), []Outcome{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})
+						caller.Take(uint64(n+1), []outcome.Observation{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})
 					}
 					time.Sleep(time.Second)
 				}

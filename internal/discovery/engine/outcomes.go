@@ -5,16 +5,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
-
-// Outcome is what a caller saw of one instance in one second.
-type Outcome struct {
-	Instance                        string
-	OK, Failed, Refused, Unanswered uint32 // Failed includes Refused and Unanswered
-}
 
 // badShare is from which share of a second's results they speak against an
 // instance, as its inverse: well above what a fleet in good health fails by itself.
@@ -26,11 +20,11 @@ type Reporter struct {
 	p      *Plane
 	r      *evidence.Reporter
 	caller authz.Caller
-	from   evidence.Caller
+	from   outcome.Caller
 
-	of    *term          // whose numbers known has
-	known []place        // the instances of the second before, by their places in it
-	rows  []evidence.Row // of the second in hand; kept to be used again
+	of    *term         // whose numbers known has
+	known []place       // the instances of the second before, by their places in it
+	rows  []outcome.Row // of the second in hand; kept to be used again
 }
 
 // place is an instance that a stream named: it names the same ones each second,
@@ -54,7 +48,7 @@ func (r *Reporter) name(i int, id string) place {
 	}
 	if i < len(r.known) {
 		r.known[i] = x
-	} else if i == len(r.known) && i < evidence.MaxRows {
+	} else if i == len(r.known) && i < outcome.MaxRows {
 		r.known = append(r.known, x)
 	}
 	return x
@@ -67,7 +61,7 @@ func (p *Plane) Reporter(identity string) *Reporter {
 }
 
 // From says where the caller's calls come from, from its next second on.
-func (r *Reporter) From(c evidence.Caller) { r.from = c }
+func (r *Reporter) From(c outcome.Caller) { r.from = c }
 
 // Weighed notes in how many bytes a second came in, and how many the calls took
 // that it tells of.
@@ -81,7 +75,7 @@ func (r *Reporter) Weighed(report, calls uint64) {
 // Take takes a second in. What is said of services whose policies do not allow
 // the caller is discarded, and counted. False says that this control observes
 // nothing now.
-func (r *Reporter) Take(number uint64, seen []Outcome) bool {
+func (r *Reporter) Take(number uint64, seen []outcome.Observation) bool {
 	t := r.p.current()
 	if t == nil {
 		return false
@@ -105,35 +99,16 @@ func (r *Reporter) Take(number uint64, seen []Outcome) bool {
 		if failed := uint64(o.Failed); failed > 0 && failed*badShare >= uint64(o.OK)+failed {
 			t.detection.sample(x.handle, time.Now())
 		}
-		r.rows = append(r.rows, evidence.Row{Instance: x.handle, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered})
+		r.rows = append(r.rows, outcome.Row{Instance: x.handle, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered, Timing: o.Timing})
 	}
 	t.mu.Unlock()
-	t.ingest.Discard(evidence.NotAllowed, forbidden)
+	t.ingest.Discard(outcome.NotAllowed, forbidden)
 	t.ingest.Outcomes(r.r, evidence.Batch{Number: number, Caller: r.from, Rows: r.rows})
-	if slices.ContainsFunc(seen, func(o Outcome) bool { return o.Refused > 0 }) {
+	clear(r.rows) // release the timings
+	if slices.ContainsFunc(seen, func(o outcome.Observation) bool { return o.Refused > 0 }) {
 		t.hurry()
 	}
 	return true
-}
-
-// MergedOutcome is what all reporters of a relay saw of one instance in one
-// second, by [evidence.Merger].
-type MergedOutcome struct {
-	Instance                  string
-	OK, Failed, Compared      uint32
-	Expected                  uint64
-	Reporters, Hurt, Refusing uint64 // a bit of 64 for each reporter
-	Sources                   eligibility.Sources
-	evidence.Apart
-}
-
-// MergedSecond is a relay's second.
-type MergedSecond struct {
-	Number  uint64
-	Reports uint32 // how many were merged into it
-	Callers []string
-	Groups  []evidence.Group
-	Seen    []MergedOutcome
 }
 
 // Relay is one stream of one relay. It is used by one goroutine at a time.
@@ -155,23 +130,20 @@ func (r *Relay) Weighed(report, calls uint64) {
 }
 
 // Take takes a second in. False says that this control observes nothing now.
-func (r *Relay) Take(m MergedSecond) bool {
+func (r *Relay) Take(m outcome.MergedSecond) bool {
 	t := r.p.current()
 	if t == nil {
 		return false
 	}
-	rows := make([]evidence.MergedRow, len(m.Seen))
+	rows := make([]evidence.MergedRow, len(m.Rows))
 	t.mu.Lock()
-	for i, o := range m.Seen {
+	for i, o := range m.Rows {
 		handle, _ := t.reg.Handle(o.Instance)
-		rows[i] = evidence.MergedRow{Instance: handle, Outcomes: eligibility.Outcomes{
-			OK: o.OK, Failed: o.Failed, Compared: o.Compared, Expected: o.Expected, Sources: o.Sources,
-			Reporters: eligibility.Sketch(o.Reporters), Hurt: eligibility.Sketch(o.Hurt), Refusing: eligibility.Sketch(o.Refusing),
-		}, Apart: o.Apart}
+		rows[i] = evidence.MergedRow{Instance: handle, Outcomes: o.Outcomes, Apart: o.Apart, Stats: o.Stats}
 	}
 	t.mu.Unlock()
-	t.ingest.Merged(&r.r, evidence.MergedBatch{Number: m.Number, Reports: m.Reports, Callers: m.Callers, Groups: m.Groups, Rows: rows})
-	if slices.ContainsFunc(m.Seen, func(o MergedOutcome) bool { return o.Refusing != 0 }) {
+	t.ingest.Merged(&r.r, evidence.MergedBatch{Number: m.Number, Reports: uint32(m.Reports), Callers: m.Callers, Groups: m.Groups, Rows: rows})
+	if slices.ContainsFunc(m.Rows, func(o outcome.Merged) bool { return o.Refusing != 0 }) {
 		t.hurry()
 	}
 	return true

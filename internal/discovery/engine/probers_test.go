@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -171,9 +172,9 @@ func TestProbersOfFewTargetsBehindAClosedWayRemoveNobodyWhoseCallersSuffice(t *t
 		calls := func(seconds int) {
 			for range seconds {
 				second++
-				var seen []Outcome
+				var seen []outcome.Observation
 				for i, x := range []string{"a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2", "c3"} {
-					o := Outcome{Instance: x, OK: 20}
+					o := outcome.Observation{Instance: x, OK: 20}
 					if (second+uint64(i))%5 == 0 { // one in a hundred fails, everywhere
 						o.OK, o.Failed = 19, 1
 					}
@@ -235,7 +236,7 @@ func TestAProbersLookAtWhatIsNotItsOwnIsDiscardedAndCounted(t *testing.T) {
 			f.after(time.Second)
 		}
 		got := f.leader.current().ingest.Discarded()
-		if got[evidence.NotAssigned] != 20 || got[evidence.Repeated] != 20 {
+		if got[evidence.NotAssigned] != 20 || got[outcome.Repeated] != 20 {
 			t.Errorf("of 20 looks, told twice, are discarded %v", got)
 		}
 		f.nobodyLeft()
@@ -272,7 +273,7 @@ func TestAClosedPortIsOutWithinOneIntervalUndamped(t *testing.T) {
 func (f *fleet) calls(r *Reporter, number *uint64, perSecond uint32, seconds int, until func() bool) {
 	f.t.Helper()
 	for range seconds {
-		var seen []Outcome
+		var seen []outcome.Observation
 		all, _ := f.leader.Standings("s")
 		for _, x := range all {
 			f.net.mu.Lock()
@@ -281,9 +282,9 @@ func (f *fleet) calls(r *Reporter, number *uint64, perSecond uint32, seconds int
 			f.net.mu.Unlock()
 			switch {
 			case !closed:
-				seen = append(seen, Outcome{Instance: x.ID, OK: perSecond})
+				seen = append(seen, outcome.Observation{Instance: x.ID, OK: perSecond})
 			case !told:
-				seen = append(seen, Outcome{Instance: x.ID, Failed: 1, Refused: 1})
+				seen = append(seen, outcome.Observation{Instance: x.ID, Failed: 1, Refused: 1})
 			}
 		}
 		*number++

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -43,7 +44,7 @@ func TestTheInstancesOfAHostThatIsGoneLeaveOnlyWhenProbersOrCallersAgree(t *test
 		}
 		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
 		for n := range uint64(3) {
-			seen := []Outcome{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
+			seen := []outcome.Observation{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
 			a.Take(n+1, seen)
 			b.Take(n+1, seen)
 			look(1, nil)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -25,10 +26,10 @@ func (l *leading) callers(n int, failing map[string]uint32) {
 		l.number++
 		all, _ := l.Standings("s")
 		for _, r := range reporters {
-			var seen []Outcome
+			var seen []outcome.Observation
 			for _, s := range all {
 				if s.Verdict != "ineligible" {
-					seen = append(seen, Outcome{Instance: s.ID, OK: per - failing[s.ID], Failed: failing[s.ID]})
+					seen = append(seen, outcome.Observation{Instance: s.ID, OK: per - failing[s.ID], Failed: failing[s.ID]})
 				}
 			}
 			r.Take(l.number, seen)

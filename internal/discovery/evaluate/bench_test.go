@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/view"
@@ -101,7 +102,7 @@ func tickOf(n int64, instances, first, step int, degraded eligibility.Permille) 
 	t := evidence.Tick{Number: n}
 	for h := first; h <= instances; h += step {
 		t.Rows = append(t.Rows, evidence.TickRow{Instance: uint32(h), Evidence: eligibility.Evidence{
-			Outcomes: []eligibility.Outcomes{{OK: 99, Failed: 1, Compared: 100, Expected: 1000, Reporters: 0xffff, Span: 1}},
+			Outcomes: []outcome.Outcomes{{OK: 99, Failed: 1, Compared: 100, Expected: 1000, Reporters: 0xffff, Span: 1}},
 			Self:     &eligibility.Self{Ready: true, Dependencies: []eligibility.Permille{degraded}},
 		}})
 	}
@@ -173,7 +174,7 @@ func BenchmarkOneFails(b *testing.B) {
 				e.Fold(clean(evidence.Tick{Number: e.Now() + 1}, n)) // nobody else is silent
 				e.publish()
 				b.StartTimer()
-				row := evidence.TickRow{Instance: h, Evidence: eligibility.Evidence{Outcomes: []eligibility.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Hurt: 3, Refusing: 3, Span: 1}}}}
+				row := evidence.TickRow{Instance: h, Evidence: eligibility.Evidence{Outcomes: []outcome.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Hurt: 3, Refusing: 3, Span: 1}}}}
 				t, left := e.Early(row)
 				if !left {
 					b.Fatalf("it is in rotation: %+v", t.Change)

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -24,7 +25,7 @@ type crowd struct {
 
 type crowdling struct {
 	*evidence.Reporter
-	from evidence.Caller
+	from outcome.Caller
 	// calls are the zones in whose instances it calls, one call in a second each.
 	calls []string
 }
@@ -35,7 +36,7 @@ func newCrowd(p *plane, per int, zones ...string) *crowd {
 	c := &crowd{plane: p}
 	for _, zone := range zones {
 		for i := range per {
-			x := crowdling{evidence.NewReporter(fmt.Sprint("caller/", zone, i)), evidence.Caller{Zone: zone, Revision: fmt.Sprint("shop-0000", i%2+1)}, []string{zone}}
+			x := crowdling{evidence.NewReporter(fmt.Sprint("caller/", zone, i)), outcome.Caller{Zone: zone, Revision: fmt.Sprint("shop-0000", i%2+1)}, []string{zone}}
 			if i%3 == 0 {
 				x.calls = zones
 			}
@@ -47,7 +48,7 @@ func newCrowd(p *plane, per int, zones ...string) *crowd {
 
 // call has n seconds pass, in which each caller makes one call in each zone that
 // it calls in, to whatever instance is its turn.
-func (c *crowd) call(n int, fails func(evidence.Caller, registry.Instance) bool) {
+func (c *crowd) call(n int, fails func(outcome.Caller, registry.Instance) bool) {
 	for i := range n {
 		if i%5 == 0 {
 			c.looks(good)
@@ -66,7 +67,7 @@ func (c *crowd) call(n int, fails func(evidence.Caller, registry.Instance) bool)
 					continue
 				}
 				x := in[zone][(int(c.number)+r/3)%len(in[zone])]
-				row := evidence.Row{Instance: x.Handle, OK: 1}
+				row := outcome.Row{Instance: x.Handle, OK: 1}
 				if fails(who.from, x) {
 					row.OK, row.Failed = 0, 1
 				}
@@ -78,14 +79,14 @@ func (c *crowd) call(n int, fails func(evidence.Caller, registry.Instance) bool)
 	}
 }
 
-func ofZone(zone string) func(evidence.Caller, registry.Instance) bool {
-	return func(c evidence.Caller, _ registry.Instance) bool { return c.Zone == zone }
+func ofZone(zone string) func(outcome.Caller, registry.Instance) bool {
+	return func(c outcome.Caller, _ registry.Instance) bool { return c.Zone == zone }
 }
 
 func TestOneCallerZoneThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
 	p := newPlane(4, "a", "b", "c")
 	c := newCrowd(p, 48, "a", "b", "c")
-	c.call(60, func(evidence.Caller, registry.Instance) bool { return false })
+	c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 	c.call(60, ofZone("b"))
 	p.everWithdrawn(t)
 	for _, tr := range p.history {
@@ -107,7 +108,7 @@ func TestOneCallerZoneThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
 	if told != 12 {
 		t.Errorf("%d of 12 instances are explained by it", told)
 	}
-	c.call(30, func(evidence.Caller, registry.Instance) bool { return false })
+	c.call(30, func(outcome.Caller, registry.Instance) bool { return false })
 	if charges := p.ingest.Charges(); len(charges) != 0 {
 		t.Errorf("they do well again, and charged are %+v", charges)
 	}
@@ -116,8 +117,8 @@ func TestOneCallerZoneThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
 func TestOneCallerRevisionThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
 	p := newPlane(4, "a", "b", "c")
 	c := newCrowd(p, 48, "a", "b", "c")
-	c.call(60, func(evidence.Caller, registry.Instance) bool { return false })
-	c.call(60, func(from evidence.Caller, _ registry.Instance) bool { return from.Revision == "shop-00002" })
+	c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
+	c.call(60, func(from outcome.Caller, _ registry.Instance) bool { return from.Revision == "shop-00002" })
 	p.everWithdrawn(t)
 	if charges := p.ingest.Charges(); len(charges) != 1 || charges[0].Caller != "shop-00002" || !charges[0].Revision {
 		t.Fatalf("charged are %+v", charges)
@@ -125,15 +126,15 @@ func TestOneCallerRevisionThatFailsEverywhereIsChargedToThoseCallers(t *testing.
 }
 
 func TestWhatFailsForAllCallersOrAtOneInstanceIsChargedToNoZone(t *testing.T) {
-	for name, fails := range map[string]func(evidence.Caller, registry.Instance) bool{
-		"one instance":               func(_ evidence.Caller, x registry.Instance) bool { return x.ID == "b-001" },
-		"one instance, for one zone": func(c evidence.Caller, x registry.Instance) bool { return c.Zone == "b" && x.ID == "b-001" },
-		"everything for all":         func(evidence.Caller, registry.Instance) bool { return true },
-		"all instances of a zone":    func(_ evidence.Caller, x registry.Instance) bool { return x.Zone == "b" },
+	for name, fails := range map[string]func(outcome.Caller, registry.Instance) bool{
+		"one instance":               func(_ outcome.Caller, x registry.Instance) bool { return x.ID == "b-001" },
+		"one instance, for one zone": func(c outcome.Caller, x registry.Instance) bool { return c.Zone == "b" && x.ID == "b-001" },
+		"everything for all":         func(outcome.Caller, registry.Instance) bool { return true },
+		"all instances of a zone":    func(_ outcome.Caller, x registry.Instance) bool { return x.Zone == "b" },
 	} {
 		p := newPlane(4, "a", "b", "c")
 		c := newCrowd(p, 48, "a", "b", "c")
-		c.call(60, func(evidence.Caller, registry.Instance) bool { return false })
+		c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 		c.call(20, fails)
 		if charges := p.ingest.Charges(); len(charges) != 0 {
 			t.Errorf("%s: charged are %+v", name, charges)
@@ -147,7 +148,7 @@ func TestWhatFailsForAllCallersOrAtOneInstanceIsChargedToNoZone(t *testing.T) {
 func TestAZoneOfCallersThatIsRefusedEverywhereTakesNobodyOutBeforeItsSecondIsOver(t *testing.T) {
 	p := newPlane(4, "a", "b", "c")
 	c := newCrowd(p, 48, "a", "b", "c")
-	c.call(60, func(evidence.Caller, registry.Instance) bool { return false })
+	c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 	for range 20 {
 		c.number++
 		if c.number%5 == 0 {
@@ -160,9 +161,9 @@ func TestAZoneOfCallersThatIsRefusedEverywhereTakesNobodyOutBeforeItsSecondIsOve
 				}
 				b := evidence.Batch{Number: c.number, Caller: who.from}
 				x := p.reg.Of("s")[(r+int(c.number))%12]
-				b.Rows = []evidence.Row{{Instance: x.Handle, OK: 1}}
+				b.Rows = []outcome.Row{{Instance: x.Handle, OK: 1}}
 				if zone == "b" {
-					b.Rows[0] = evidence.Row{Instance: x.Handle, Failed: 1, Refused: 1}
+					b.Rows[0] = outcome.Row{Instance: x.Handle, Failed: 1, Refused: 1}
 				}
 				c.ingest.Outcomes(who.Reporter, b)
 			}
@@ -181,7 +182,7 @@ func TestAZoneOfCallersThatIsRefusedEverywhereTakesNobodyOutBeforeItsSecondIsOve
 func TestWhatIsChargedToCallersIsFoldedFromSealedTicksToTheBit(t *testing.T) {
 	p := newPlane(4, "a", "b", "c")
 	c := newCrowd(p, 48, "a", "b", "c")
-	c.call(40, func(evidence.Caller, registry.Instance) bool { return false })
+	c.call(40, func(outcome.Caller, registry.Instance) bool { return false })
 	c.call(40, ofZone("b"))
 	again := newPlane(4, "a", "b", "c")
 	for _, tick := range stored(t, p.ticks) {

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // closed has both probers refused by one instance.
@@ -60,7 +61,7 @@ func TestTwoReportersRefusalsTakeAnInstanceOutBeforeTheSecondIsOver(t *testing.T
 	p := newPlane(4, "a")
 	p.run(60, good)
 	report := func(name string) {
-		rows := []evidence.Row{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
+		rows := []outcome.Row{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
 		p.ingest.Outcomes(evidence.NewReporter(name), evidence.Batch{Number: 1, Rows: rows})
 	}
 	report("gateway/x")

@@ -6,6 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // startTrial runs until the first of four instances, which always fails, begins its trial.
@@ -35,7 +36,7 @@ func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
 	s := startTrial(t)
 	s.clients[0].rate = 0
 	for range 20 {
-		peerOnly := []evidence.Row{{Instance: 2, OK: 1}}
+		peerOnly := []outcome.Row{{Instance: 2, OK: 1}}
 		s.ingest.Outcomes(s.reporters[0], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: peerOnly})
 		s.advance(30)
 	}

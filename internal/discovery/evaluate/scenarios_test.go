@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -46,7 +47,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 						failed++
 					}
 				}
-				b.Rows = append(b.Rows, evidence.Row{Instance: x.Handle, OK: uint32(per - failed), Failed: uint32(failed)})
+				b.Rows = append(b.Rows, outcome.Row{Instance: x.Handle, OK: uint32(per - failed), Failed: uint32(failed)})
 			}
 			c.ingest.Outcomes(reporter, b)
 		}
@@ -133,7 +134,7 @@ func TestACallerThatSendsTenThousandTimesAsManyFailuresRemovesNobody(t *testing.
 	c.call(30, 1, none)
 	liar := evidence.NewReporter("liar")
 	for i := range uint64(60) {
-		p.ingest.Outcomes(liar, evidence.Batch{Number: i + 1, Rows: []evidence.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
+		p.ingest.Outcomes(liar, evidence.Batch{Number: i + 1, Rows: []outcome.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
 		c.call(1, 1, none)
 	}
 	p.everWithdrawn(t)

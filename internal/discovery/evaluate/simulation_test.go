@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // simClient sends requests to instances chosen at random by weight, and reports the outcomes.
@@ -95,7 +96,7 @@ func (s *simulation) send(client int, cumulative []int) {
 	if s.backlog[client] += c.rate; s.backlog[client] < 1 || total == 0 {
 		return
 	}
-	rows := make([]evidence.Row, s.size)
+	rows := make([]outcome.Row, s.size)
 	for ; s.backlog[client] >= 1; s.backlog[client]-- {
 		i, _ := slices.BinarySearch(cumulative, s.random.IntN(total)+1)
 		rows[i].Instance = uint32(i + 1)
@@ -105,7 +106,7 @@ func (s *simulation) send(client int, cumulative []int) {
 			rows[i].OK++
 		}
 	}
-	rows = slices.DeleteFunc(rows, func(r evidence.Row) bool { return r.Instance == 0 })
+	rows = slices.DeleteFunc(rows, func(r outcome.Row) bool { return r.Instance == 0 })
 	s.ingest.Outcomes(s.reporters[client], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: rows})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // zones lets n seconds pass in which one caller of each zone calls every
@@ -20,11 +21,11 @@ func zones(in *Ingest, instances uint32, from, n int, bad string, names ...strin
 			if reporters[zone] == nil {
 				reporters[zone] = NewReporter(zone)
 			}
-			b := Batch{Number: uint64(from + i), Caller: Caller{Zone: zone}}
+			b := Batch{Number: uint64(from + i), Caller: outcome.Caller{Zone: zone}}
 			for h := range instances {
-				row := Row{Instance: h + 1, OK: 3}
+				row := outcome.Row{Instance: h + 1, OK: 3}
 				if zone == bad {
-					row = Row{Instance: h + 1, Failed: 3}
+					row = outcome.Row{Instance: h + 1, Failed: 3}
 				}
 				b.Rows = append(b.Rows, row)
 			}
@@ -59,21 +60,21 @@ func TestWhatACallerZoneThatFailsEverywhereSawIsLeftOutAndSaidApart(t *testing.T
 func TestThousandsOfCallersZonesAreBoundedAndCounted(t *testing.T) {
 	in := fleet(2)
 	r := NewReporter("another")
-	for i := range 4 * mostBatches {
+	for i := range 4 * outcome.MaxBatches {
 		for k := range 1000 {
-			in.Outcomes(NewReporter("liar"), Batch{Number: 1, Caller: Caller{fmt.Sprint("zone", i, k), fmt.Sprint("revision", k)}, Rows: []Row{{1, 1, 1, 0, 0}, {2, 1, 1, 0, 0}}})
+			in.Outcomes(NewReporter("liar"), Batch{Number: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Rows: []outcome.Row{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
 		}
 		for h := range uint32(2) {
 			o := in.instances.Get(h + 1)
-			for k := range kinds {
-				if n := len(o.parts[k]); n != MostCallers+1 {
+			for k := range outcome.Dimensions {
+				if n := len(o.parts[k]); n != outcome.MostCallers+1 {
 					t.Fatalf("of an instance %d parts are kept", n)
 				}
 			}
 		}
 		in.Seal()
-		for k := range kinds {
-			if n := len(in.services["s"].groups[k]); n > MostCallers {
+		for k := range outcome.Dimensions {
+			if n := len(in.services["s"].groups[k]); n > outcome.MostCallers {
 				t.Fatalf("of a service %d groups of callers are kept", n)
 			}
 		}
@@ -81,13 +82,13 @@ func TestThousandsOfCallersZonesAreBoundedAndCounted(t *testing.T) {
 	if n := in.Crowded(); n < 10_000 {
 		t.Errorf("callers were not told apart %d times", n)
 	}
-	for i, name := range []string{strings.Repeat("x", MaxName+1), "a\nb", "\xff"} {
-		in.Outcomes(r, Batch{Number: uint64(i + 1), Caller: Caller{Zone: name}, Rows: []Row{{1, 1, 0, 0, 0}}})
+	for i, name := range []string{strings.Repeat("x", outcome.MaxName+1), "a\nb", "\xff"} {
+		in.Outcomes(r, Batch{Number: uint64(i + 1), Caller: outcome.Caller{Zone: name}, Rows: []outcome.Row{{Instance: 1, OK: 1, Failed: 0, Refused: 0}}})
 	}
-	if n := in.Discarded()[Misnamed]; n != 3 {
+	if n := in.Discarded()[outcome.Misnamed]; n != 3 {
 		t.Errorf("%d names that cannot be one are counted", n)
 	}
-	if n := whole(in.instances.Get(1).row, &in.instances.Get(1).parts).OK; n != 3 {
+	if n := outcome.Total(in.instances.Get(1).row, &in.instances.Get(1).parts).OK; n != 3 {
 		t.Errorf("%d of 3 results count of those who told such names", n)
 	}
 }
@@ -116,7 +117,7 @@ func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
 	r := NewReporter("gateway/g1")
 	var ticks []Tick
 	for n := range uint64(12) {
-		in.Outcomes(r, Batch{Number: n + 1, Rows: []Row{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
+		in.Outcomes(r, Batch{Number: n + 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
 		ticks = append(ticks, in.Seal())
 	}
 	if o := ticks[0].Rows[0].Outcomes[0]; o.Failed != 3 || o.Unanswered != 2 {
@@ -137,28 +138,28 @@ func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
 }
 
 func TestPartsOfARelaysRowThatAreNotTheWholeOfItAreDiscarded(t *testing.T) {
-	one := eligibility.Sketch(0).With(1)
-	x := eligibility.Outcomes{OK: 2, Failed: 1, Reporters: one}
-	part := func(caller int, o eligibility.Outcomes) Part { return Part{Caller: caller, Outcomes: o} }
-	cases := map[string][]Part{
-		"less":            {part(1, eligibility.Outcomes{OK: 1, Failed: 1, Reporters: one})},
+	one := outcome.Sketch(0).With(1)
+	x := outcome.Outcomes{OK: 2, Failed: 1, Reporters: one}
+	part := func(caller int, o outcome.Outcomes) outcome.Part { return outcome.Part{Caller: caller, Outcomes: o} }
+	cases := map[string][]outcome.Part{
+		"less":            {part(1, outcome.Outcomes{OK: 1, Failed: 1, Reporters: one})},
 		"more":            {part(1, x), part(2, x)},
-		"wrapped around":  {part(1, eligibility.Outcomes{OK: 1<<32 - 1, Failed: 1, Reporters: one}), part(2, eligibility.Outcomes{OK: 3, Reporters: one})},
-		"other reporters": {part(1, eligibility.Outcomes{OK: 2, Failed: 1, Reporters: one << 1})},
-		"too many":        append(make([]Part, MostCallers+1), part(1, x)),
+		"wrapped around":  {part(1, outcome.Outcomes{OK: 1<<32 - 1, Failed: 1, Reporters: one}), part(2, outcome.Outcomes{OK: 3, Reporters: one})},
+		"other reporters": {part(1, outcome.Outcomes{OK: 2, Failed: 1, Reporters: one << 1})},
+		"too many":        append(make([]outcome.Part, outcome.MostCallers+1), part(1, x)),
 		"none by zones":   nil,
 	}
 	for name, parts := range cases {
 		in := fleet(1)
-		apart := Apart{Zones: parts, Revisions: []Part{part(1, x)}}
+		apart := outcome.Apart{Zones: parts, Revisions: []outcome.Part{part(1, x)}}
 		in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a", "b"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Apart: apart}}})
-		if rows := in.Seal().Rows; len(rows) > 0 || in.Discarded()[OutOfRange] != 1 {
+		if rows := in.Seal().Rows; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
 			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
 		}
 	}
 	in := fleet(1) // a name that is none, and one that is not there
-	in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a\x00"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Apart: Apart{Zones: []Part{part(1, x)}, Revisions: []Part{part(77, x)}}}}})
-	if e, ok := in.Seal().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Discarded()[Misnamed] != 1 {
+	in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a\x00"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Apart: outcome.Apart{Zones: []outcome.Part{part(1, x)}, Revisions: []outcome.Part{part(77, x)}}}}})
+	if e, ok := in.Seal().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Discarded()[outcome.Misnamed] != 1 {
 		t.Errorf("sealed is %+v, discarded %v", e, in.Discarded())
 	}
 }
@@ -171,17 +172,17 @@ func FuzzCallers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte, stem string) {
 		in := fleet(4)
 		for number := uint64(1); len(text) >= 4; text, number = text[4:], number+1 {
-			c := Caller{fmt.Sprint(stem, text[0]%16), stem + string(text[:1])}
-			in.Outcomes(NewReporter(string(text[1:2])), Batch{Number: number, Caller: c, Rows: []Row{
-				{uint32(text[2]%4) + 1, uint32(text[3] & 7), uint32(text[3] >> 3), 0, 0}, {uint32(text[3]%4) + 1, 0, uint32(text[1] & 7), 0, 0},
+			c := outcome.Caller{Zone: fmt.Sprint(stem, text[0]%16), Revision: stem + string(text[:1])}
+			in.Outcomes(NewReporter(string(text[1:2])), Batch{Number: number, Caller: c, Rows: []outcome.Row{
+				{Instance: uint32(text[2]%4) + 1, OK: uint32(text[3] & 7), Failed: uint32(text[3] >> 3), Refused: 0}, {Instance: uint32(text[3]%4) + 1, OK: 0, Failed: uint32(text[1] & 7), Refused: 0},
 			}})
-			sums := map[uint32]eligibility.Outcomes{}
+			sums := map[uint32]outcome.Outcomes{}
 			for h := uint32(1); in.instances.Get(h) != nil; h++ {
 				o := in.instances.Get(h)
-				sums[h] = whole(o.row, &o.parts)
-				byRevisions := whole(o.row, &[kinds]parts{o.parts[byRevision]})
-				if !cmp.Equal(sums[h], byRevisions) || len(o.parts[byZone]) > MostCallers+1 || len(o.parts[byRevision]) > MostCallers+1 {
-					t.Fatalf("by %d zones it is %+v, by %d revisions %+v", len(o.parts[byZone]), sums[h], len(o.parts[byRevision]), byRevisions)
+				sums[h] = outcome.Total(o.row, &o.parts)
+				byRevisions := outcome.Total(o.row, &[outcome.Dimensions]outcome.Breakdown{o.parts[outcome.ByRevision]})
+				if !cmp.Equal(sums[h], byRevisions) || len(o.parts[outcome.ByZone]) > outcome.MostCallers+1 || len(o.parts[outcome.ByRevision]) > outcome.MostCallers+1 {
+					t.Fatalf("by %d zones it is %+v, by %d revisions %+v", len(o.parts[outcome.ByZone]), sums[h], len(o.parts[outcome.ByRevision]), byRevisions)
 				}
 			}
 			if text[0]%4 != 0 {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 const (
@@ -20,7 +21,7 @@ const (
 
 // group is what callers of one name saw of a service in the last seconds.
 type group struct {
-	caller label
+	caller outcome.Label
 	past   [remembered]toll // by tick
 	since  int64            // they are charged from this tick on; 0 is not
 	until  int64            // and to this one
@@ -30,13 +31,13 @@ type group struct {
 // whose results failed.
 type toll struct {
 	tick int64
-	tally
-	places, failing, spared int                // all; where most failed; of these where others called and did well
-	at                      eligibility.Sketch // instances where most failed
+	outcome.Tally
+	places, failing, spared int            // all; where most failed; of these where others called and did well
+	at                      outcome.Sketch // instances where most failed
 }
 
 func (t *toll) add(o *toll) {
-	t.tally.add(&o.tally)
+	t.Tally.Add(&o.Tally)
 	t.places, t.failing, t.spared = t.places+o.places, t.failing+o.failing, t.spared+o.spared
 	t.at |= o.at
 }
@@ -51,7 +52,7 @@ func (g *group) second(now int64) *toll {
 
 // see puts to it what those of the group saw of an instance most of whose results
 // failed, of all that was seen of it.
-func (g *group) see(handle uint32, p *part, all eligibility.Outcomes, now int64) {
+func (g *group) see(handle uint32, p *outcome.CallerOutcomes, all outcome.Outcomes, now int64) {
 	t, n := g.second(now), p.OK+p.Failed
 	if t.places++; 2*p.Failed < n {
 		return
@@ -69,13 +70,13 @@ func (g *group) see(handle uint32, p *part, all eligibility.Outcomes, now int64)
 // and at two at least, most of which others call at the same time.
 func (g *group) everywhere(now int64) bool {
 	sum := toll{}
-	for at := now; at > now-remembered && sum.results < enoughCharged; at-- {
+	for at := now; at > now-remembered && sum.Results < enoughCharged; at-- {
 		if t := &g.past[(at%remembered+remembered)%remembered]; t.tick == at {
 			sum.add(t)
 		}
 	}
-	return sum.results >= enoughCharged && 2*sum.failed >= sum.results && 4*sum.failing >= 3*sum.places && 2*sum.spared >= sum.failing &&
-		sum.at.Count() >= 2 && 2*sum.tally.failing.Count() > sum.reporters.Count()
+	return sum.Results >= enoughCharged && 2*sum.Failed >= sum.Results && 4*sum.failing >= 3*sum.places && 2*sum.spared >= sum.failing &&
+		sum.at.Count() >= 2 && 2*sum.Tally.Failing.Count() > sum.Reporters.Count()
 }
 
 // charged says whether what the group's callers saw counts for nothing at now.
@@ -92,34 +93,34 @@ func (g *group) stale(now int64) bool {
 }
 
 // tell notes what callers of one name saw of a service in the second, in all.
-func (in *Ingest) tell(s *service, k kind, t tally) {
-	if t.caller == (label{}) {
+func (in *Ingest) tell(s *service, k outcome.Dimension, t outcome.Tally) {
+	if t.Caller == (outcome.Label{}) {
 		s.unnamed[k] = in.tick
 		return
 	}
-	at, crowded := placed(&s.groups[k], t.caller, (*group).name, func() *group { return &group{caller: t.caller} })
+	at, crowded := outcome.FindOrInsert(&s.groups[k], t.Caller, (*group).name, func() *group { return &group{caller: t.Caller} })
 	if crowded {
 		in.crowded++
 	}
 	if at >= 0 {
-		s.groups[k][at].second(in.tick).tally.add(&t)
+		s.groups[k][at].second(in.tick).Tally.Add(&t)
 	}
 	s.called = in.tick
 }
 
-func (g *group) name() label { return g.caller }
+func (g *group) name() outcome.Label { return g.caller }
 
 // account notes, for each group of a service's callers, what those of it saw of
 // an instance most of whose results failed.
 func (in *Ingest) account(o *open) {
-	if len(o.parts[byZone]) == 0 {
+	if len(o.parts[outcome.ByZone]) == 0 {
 		return
 	}
-	all := whole(o.row, &o.parts)
-	for k := range kinds {
+	all := outcome.Total(o.row, &o.parts)
+	for k := range outcome.Dimensions {
 		for i := range o.parts[k] {
 			p := &o.parts[k][i]
-			at := slices.IndexFunc(o.service.groups[k], func(g *group) bool { return g.caller == p.caller })
+			at := slices.IndexFunc(o.service.groups[k], func(g *group) bool { return g.caller == p.Caller })
 			if at >= 0 && p.OK+p.Failed > 0 {
 				o.service.groups[k][at].see(o.Handle, p, all, in.tick)
 			}
@@ -130,7 +131,7 @@ func (in *Ingest) account(o *open) {
 // charge decides, at the end of a second, which callers are charged with what
 // they saw of a service.
 func (in *Ingest) charge(s *service) {
-	for k := range kinds {
+	for k := range outcome.Dimensions {
 		for _, g := range s.groups[k] {
 			if !g.everywhere(in.tick) {
 				continue
@@ -147,49 +148,49 @@ func (in *Ingest) charge(s *service) {
 // settle puts the second's row together, without what charged callers saw fail,
 // and says what that was in all. Where a zone is charged, revisions are not: what
 // both would leave out is not known apart.
-func (o *open) settle(now int64) (left fare) {
-	if len(o.parts[byZone]) == 0 {
+func (o *open) settle(now int64) (left outcome.Counts) {
+	if len(o.parts[outcome.ByZone]) == 0 {
 		return left
 	}
-	k := byZone
-	if charged := func(p part) bool { return o.charged(byRevision, &p, now) }; !slices.ContainsFunc(o.parts[byZone], func(p part) bool { return o.charged(byZone, &p, now) }) && slices.ContainsFunc(o.parts[byRevision], charged) {
-		k = byRevision
+	k := outcome.ByZone
+	if charged := func(p outcome.CallerOutcomes) bool { return o.charged(outcome.ByRevision, &p, now) }; !slices.ContainsFunc(o.parts[outcome.ByZone], func(p outcome.CallerOutcomes) bool { return o.charged(outcome.ByZone, &p, now) }) && slices.ContainsFunc(o.parts[outcome.ByRevision], charged) {
+		k = outcome.ByRevision
 	}
 	var who []string
 	for i := range o.parts[k] {
 		p := &o.parts[k][i]
 		if !o.charged(k, p, now) {
-			join(&o.row, p.Outcomes)
+			outcome.Join(&o.row, p.Outcomes)
 			continue
 		}
-		who = append(who, p.caller.Value())
-		left.add(p.Outcomes)
+		who = append(who, p.Caller.Value())
+		left.AddRow(p.Outcomes)
 	}
-	for k := range kinds {
+	for k := range outcome.Dimensions {
 		o.parts[k] = o.parts[k][:0]
 	}
 	if len(who) > 0 {
 		slices.Sort(who)
-		o.out = &eligibility.Charged{Revision: k == byRevision, Caller: strings.Join(who, ", "), Results: uint32(left.n), Failed: uint32(left.failed)}
+		o.out = &eligibility.Charged{Revision: k == outcome.ByRevision, Caller: strings.Join(who, ", "), Results: uint32(left.Results), Failed: uint32(left.Failed)}
 	}
 	return left
 }
 
 // charged says whether a part of the row counts for nothing.
-func (o *open) charged(k kind, p *part, now int64) bool {
-	return p.Failed > 0 && slices.ContainsFunc(o.service.groups[k], func(g *group) bool { return g.caller == p.caller && g.charged(now) })
+func (o *open) charged(k outcome.Dimension, p *outcome.CallerOutcomes, now int64) bool {
+	return p.Failed > 0 && slices.ContainsFunc(o.service.groups[k], func(g *group) bool { return g.caller == p.Caller && g.charged(now) })
 }
 
 // others says whether the service has callers of several names, or of none too.
-func (s *service) others(k kind, now int64) bool {
+func (s *service) others(k outcome.Dimension, now int64) bool {
 	return len(s.groups[k]) > 1 || len(s.groups[k]) > 0 && s.unnamed[k] != 0 && now-s.unnamed[k] < remembered
 }
 
 // place is where callers of one name were refused.
 type place struct {
 	service *service
-	kind    kind
-	caller  label
+	kind    outcome.Dimension
+	caller  outcome.Label
 }
 
 // refusals are the instances at which callers of one name, and nobody else, were
@@ -197,9 +198,9 @@ type place struct {
 func (in *Ingest) refusals() map[place]int {
 	out := map[place]int{}
 	for _, o := range in.refused {
-		for k := range kinds {
+		for k := range outcome.Dimensions {
 			if p := o.refusedTo(k); p != nil {
-				out[place{o.service, k, p.caller}]++
+				out[place{o.service, k, p.Caller}]++
 			}
 		}
 	}
@@ -207,10 +208,10 @@ func (in *Ingest) refusals() map[place]int {
 }
 
 // refusedTo are the callers that alone were refused, if there are such.
-func (o *open) refusedTo(k kind) *part {
-	refusing := whole(o.row, &o.parts).Refusing
+func (o *open) refusedTo(k outcome.Dimension) *outcome.CallerOutcomes {
+	refusing := outcome.Total(o.row, &o.parts).Refusing
 	for i := range o.parts[k] {
-		if p := &o.parts[k][i]; p.Refusing != 0 && p.Refusing == refusing && p.caller != (label{}) {
+		if p := &o.parts[k][i]; p.Refusing != 0 && p.Refusing == refusing && p.Caller != (outcome.Label{}) {
 			return p
 		}
 	}
@@ -225,8 +226,8 @@ func (o *open) theirs(refusals map[place]int, now int64) bool {
 	if slices.ContainsFunc(o.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
 		return false
 	}
-	for k := range kinds {
-		if p := o.refusedTo(k); p != nil && refusals[place{o.service, k, p.caller}] > 1 && o.service.others(k, now) {
+	for k := range outcome.Dimensions {
+		if p := o.refusedTo(k); p != nil && refusals[place{o.service, k, p.Caller}] > 1 && o.service.others(k, now) {
 			return true
 		}
 	}
@@ -248,10 +249,10 @@ func (in *Ingest) Charges() (out []Charge) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for _, s := range in.services {
-		for k := range kinds {
+		for k := range outcome.Dimensions {
 			for _, g := range s.groups[k] {
 				if g.charged(in.tick) {
-					out = append(out, Charge{s.name, k == byRevision, g.caller.Value(), g.since})
+					out = append(out, Charge{s.name, k == outcome.ByRevision, g.caller.Value(), g.since})
 				}
 			}
 		}

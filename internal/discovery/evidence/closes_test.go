@@ -1,20 +1,24 @@
 package evidence
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
 
 func TestTheSecondsAfterARefusalAreToldAsTheyAre(t *testing.T) {
 	for name, x := range map[string]struct {
-		after []Row // in the second after the refusal, of the instance and its sibling
+		after []outcome.Row // in the second after the refusal, of the instance and its sibling
 		told  bool
 		ok    uint32
 	}{
-		"somebody gets through":                   {[]Row{{Instance: 1, OK: 7}, {Instance: 2, OK: 7}}, true, 7},
-		"nobody calls it, and its sibling":        {[]Row{{Instance: 2, OK: 7}}, true, 0},
+		"somebody gets through":                   {[]outcome.Row{{Instance: 1, OK: 7}, {Instance: 2, OK: 7}}, true, 7},
+		"nobody calls it, and its sibling":        {[]outcome.Row{{Instance: 2, OK: 7}}, true, 0},
 		"nobody is heard, which says nothing new": {nil, false, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in, r := fleet(2), NewReporter("r")
-			in.Outcomes(r, Batch{Number: 1, Rows: []Row{{Instance: 1, OK: 7, Failed: 1, Refused: 1}, {Instance: 2, OK: 7}}})
+			in.Outcomes(r, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 7, Failed: 1, Refused: 1}, {Instance: 2, OK: 7}}})
 			in.Seal()
 			in.Outcomes(r, Batch{Number: 2, Rows: x.after})
 			e, told := in.Seal().row(1)

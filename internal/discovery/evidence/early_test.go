@@ -6,13 +6,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testing.T) {
 	in := fleet(3)
 	refuse := func(prober, h uint32) { in.Probes(prober, []Look{{Instance: h, Result: eligibility.Refused}}) }
 	x := NewReporter("x")
-	in.Outcomes(x, Batch{Number: 1, Rows: []Row{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
+	in.Outcomes(x, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
 	refuse(1, 1)
 	refuse(1, 3)
 	var sealed []TickRow
@@ -25,7 +26,7 @@ func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testi
 	if len(sealed) != 1 || len(sealed[0].Probes) != 1 || sealed[0].Outcomes[0].Failed != 3 {
 		t.Fatalf("sealed early: %+v", sealed)
 	}
-	in.Outcomes(x, Batch{Number: 2, Rows: []Row{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
+	in.Outcomes(x, Batch{Number: 2, Rows: []outcome.Row{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
 	refuse(2, 1)
 	in.SealEarly(func(r TickRow) bool { t.Errorf("a row of a second is sealed twice: %+v", r); return true })
 	first, next := in.Seal(), in.Seal()

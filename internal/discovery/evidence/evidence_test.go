@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // fleet knows n instances of one service, looked at by the probers 1 and 2.
@@ -33,23 +34,23 @@ func (t Tick) row(h uint32) (eligibility.Evidence, bool) {
 func TestAReportersVolumeBuysNoWeight(t *testing.T) {
 	in := fleet(2)
 	loud := NewReporter("loud")
-	in.Outcomes(loud, Batch{Number: 1, Rows: []Row{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
+	in.Outcomes(loud, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
 	for i := range 5 {
-		in.Outcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Number: 1, Rows: []Row{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
+		in.Outcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
 	}
 	e, ok := in.Seal().row(1)
 	if !ok || len(e.Outcomes) != 1 {
 		t.Fatalf("got %+v", e)
 	}
 	o := e.Outcomes[0]
-	if o.Failed != Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Hurt.Count() != 1 {
-		t.Errorf("%d failed, %d ok, %d reporters, %d of them hurt; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Hurt.Count(), Cap)
+	if o.Failed != outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Hurt.Count() != 1 {
+		t.Errorf("%d failed, %d ok, %d reporters, %d of them hurt; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Hurt.Count(), outcome.Cap)
 	}
 }
 
 func TestAReporterThatFailsEverywhereExpectsItsFailures(t *testing.T) {
 	in := fleet(3)
-	in.Outcomes(NewReporter("broken"), Batch{Number: 1, Rows: []Row{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
+	in.Outcomes(NewReporter("broken"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
 	e, _ := in.Seal().row(2)
 	o := e.Outcomes[0]
 	if o.Expected != uint64(o.Failed)*1000 || o.Hurt.Count() != 0 {
@@ -59,13 +60,13 @@ func TestAReporterThatFailsEverywhereExpectsItsFailures(t *testing.T) {
 
 func TestWhoCalledNoSiblingIsComparedWithWhatAllSawOfThemInTheSameSecond(t *testing.T) {
 	in := fleet(3)
-	in.Outcomes(NewReporter("one call at a time"), Batch{Number: 1, Rows: []Row{{Instance: 1, Failed: 10}}})
-	in.Outcomes(NewReporter("another"), Batch{Number: 1, Rows: []Row{{Instance: 2, OK: 3, Failed: 1}}})
+	in.Outcomes(NewReporter("one call at a time"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}}})
+	in.Outcomes(NewReporter("another"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 2, OK: 3, Failed: 1}}})
 	e, _ := in.Seal().row(1)
 	if o := e.Outcomes[0]; o.Compared != 10 || o.Expected != 10*250 || o.Hurt.Count() != 1 {
 		t.Errorf("got %+v; want a quarter of ten expected", o)
 	}
-	in.Outcomes(NewReporter("the only one"), Batch{Number: 1, Rows: []Row{{Instance: 1, Failed: 1}}})
+	in.Outcomes(NewReporter("the only one"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 1}}})
 	e, _ = in.Seal().row(1)
 	if o := e.Outcomes[0]; o.Compared != 0 {
 		t.Errorf("nobody called a sibling, and %d are compared", o.Compared)
@@ -76,15 +77,15 @@ func TestWhatCannotBeAttributedIsDiscardedAndCounted(t *testing.T) {
 	in := fleet(2)
 	in.Know(Instance{Handle: 3, ID: "external", Service: "x", Profile: eligibility.Profile{Outcomes: true}, Probers: []uint32{1}})
 	r := NewReporter("r")
-	in.Outcomes(r, Batch{Number: 5, Rows: []Row{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
-	in.Outcomes(r, Batch{Number: 5, Rows: []Row{{Instance: 1, OK: 1}}})
-	in.Outcomes(r, Batch{Number: 6, Rows: make([]Row, MaxRows+1)})
+	in.Outcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
+	in.Outcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
+	in.Outcomes(r, Batch{Number: 6, Rows: make([]outcome.Row, outcome.MaxRows+1)})
 	in.Probes(3, []Look{{Instance: 1}})
 	in.Probes(1, []Look{{Instance: 3}, {Instance: 1, Result: 77}})
 	in.Self(1, 2, eligibility.Self{})
 	in.Self(2, 2, eligibility.Self{Dependencies: []eligibility.Permille{2000}})
 	in.Self(3, 3, eligibility.Self{})
-	want := map[Reason]uint64{UnknownInstance: 1, OutOfRange: 4, Repeated: 1, TooLarge: MaxRows + 1, NotAssigned: 1, Undeclared: 2, NotItself: 1}
+	want := map[outcome.Reason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, NotItself: 1}
 	if d := cmp.Diff(want, in.Discarded()); d != "" {
 		t.Errorf("discarded: %s", d)
 	}
@@ -98,7 +99,7 @@ func TestAClassThatAProfileDoesNotNameIsToldOfItsServiceWhileItComes(t *testing.
 	for h, service := range []string{"s", "s", "x"} {
 		in.Know(Instance{Handle: uint32(h + 1), Service: service, Profile: eligibility.Profile{Probe: true}})
 	}
-	in.Outcomes(NewReporter("r"), Batch{Number: 1, Rows: []Row{{Instance: 1, OK: 1}}})
+	in.Outcomes(NewReporter("r"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
 	in.Seal()
 	in.Self(2, 2, eligibility.Self{Ready: true})
 	if got := in.Undeclared("s", 5); got != (eligibility.Profile{Self: true, Outcomes: true}) {
@@ -133,7 +134,7 @@ func TestTicksAreExactWhereAnythingFailedAndOneRowInTenSecondsOtherwise(t *testi
 	r := NewReporter("r")
 	rows, results := 0, uint32(0)
 	for i := range 40 {
-		in.Outcomes(r, Batch{Number: uint64(i + 1), Rows: []Row{{Instance: 1, OK: 10}}})
+		in.Outcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 10}}})
 		if e, ok := in.Seal().row(1); ok {
 			rows++
 			results += e.Outcomes[0].OK
@@ -143,7 +144,7 @@ func TestTicksAreExactWhereAnythingFailedAndOneRowInTenSecondsOtherwise(t *testi
 		t.Errorf("40 clean seconds of 10 results: %d rows with %d results", rows, results)
 	}
 	for i := range 3 {
-		in.Outcomes(r, Batch{Number: uint64(i + 50), Rows: []Row{{Instance: 1, OK: 9, Failed: 1}}})
+		in.Outcomes(r, Batch{Number: uint64(i + 50), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: 1}}})
 		e, ok := in.Seal().row(1)
 		last := len(e.Outcomes) - 1
 		if !ok || e.Outcomes[last].Failed != 1 || e.Outcomes[last].Span != 1 {
@@ -186,7 +187,7 @@ func sample() *Segment {
 	s := &Segment{Incarnation: "i", Instances: []Named{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
 	r := NewReporter("r")
 	for i := range 30 {
-		in.Outcomes(r, Batch{Number: uint64(i + 1), Rows: []Row{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
+		in.Outcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
 		in.Probes(1, []Look{{Instance: uint32(i%3 + 1), Result: eligibility.Result(i % 4)}})
 		in.Self(3, 3, eligibility.Self{Ready: i%5 > 0, Dependencies: []eligibility.Permille{eligibility.Permille(i)}})
 		s.Ticks = append(s.Ticks, in.Seal())
@@ -252,16 +253,16 @@ func benchOutcomes(b *testing.B, instances int) {
 		in.Know(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
 	}
 	reporters := make([]*Reporter, instances)
-	rows := make([]Row, instances*perBatch)
+	rows := make([]outcome.Row, instances*perBatch)
 	for i := range rows {
-		rows[i] = Row{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99}
+		rows[i] = outcome.Row{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99}
 	}
 	for i := range reporters {
 		reporters[i] = NewReporter(fmt.Sprint("reporter", i))
 	}
-	from := []Caller{} // three zones, two revisions of each of three callers
+	from := []outcome.Caller{} // three zones, two revisions of each of three callers
 	for i := range 18 {
-		from = append(from, Caller{fmt.Sprint("zone-", i%3), fmt.Sprint("shop-0000", i/3)})
+		from = append(from, outcome.Caller{Zone: fmt.Sprint("zone-", i%3), Revision: fmt.Sprint("shop-0000", i/3)})
 	}
 	n := 0
 	report := func() {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // FuzzLooks feeds what a prober may claim, whatever it is, and checks that what
@@ -50,12 +51,12 @@ func FuzzLooks(f *testing.F) {
 
 func TestABatchOfLooksThatIsTooLargeIsRefusedWhole(t *testing.T) {
 	in := fleet(1)
-	looks := make([]Look, MaxRows+1)
+	looks := make([]Look, outcome.MaxRows+1)
 	for i := range looks {
 		looks[i].Instance = 1
 	}
 	in.Probes(1, looks)
-	if n := in.Discarded()[TooLarge]; n != MaxRows+1 {
+	if n := in.Discarded()[outcome.TooLarge]; n != outcome.MaxRows+1 {
 		t.Errorf("%d are discarded", n)
 	}
 	for range cleanRun {

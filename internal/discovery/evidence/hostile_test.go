@@ -3,6 +3,8 @@ package evidence
 import (
 	"encoding/binary"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // FuzzReports feeds what a reporter may claim, whatever it is, and checks that
@@ -13,7 +15,7 @@ func FuzzReports(f *testing.F) {
 		in, r := fleet(3), NewReporter("r")
 		b := Batch{Number: 1}
 		for ; len(text) >= 13; text = text[13:] {
-			b.Rows = append(b.Rows, Row{
+			b.Rows = append(b.Rows, outcome.Row{
 				Instance: uint32(text[0]) % 5, OK: binary.LittleEndian.Uint32(text[1:]),
 				Failed: binary.LittleEndian.Uint32(text[5:]), Refused: binary.LittleEndian.Uint32(text[9:]),
 			})
@@ -21,7 +23,7 @@ func FuzzReports(f *testing.F) {
 		in.Outcomes(r, b)
 		for _, row := range in.Seal().Rows {
 			for _, o := range row.Outcomes {
-				if o.OK+o.Failed > Cap*uint32(len(b.Rows)) || o.Compared > o.OK+o.Failed || o.Expected > 1000*uint64(o.Compared) || o.Reporters.Count() != 1 {
+				if o.OK+o.Failed > outcome.Cap*uint32(len(b.Rows)) || o.Compared > o.OK+o.Failed || o.Expected > 1000*uint64(o.Compared) || o.Reporters.Count() != 1 {
 					t.Fatalf("sealed of instance %d: %+v", row.Instance, o)
 				}
 			}

@@ -4,23 +4,11 @@ import (
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Bounds on what one witness may say in one batch.
-const (
-	// Cap is how many of a reporter's results about one instance count in a
-	// second: volume buys no weight beyond it.
-	Cap = 20
-	// maxCount is the most results of a row that can be honest.
-	maxCount = 1 << 20
-	// MaxRows of a batch; a longer one is refused whole.
-	MaxRows = 20_000
-	// cleanRun is how many seconds of clean running are sealed as one row.
-	cleanRun = 10
-	// hurtBy is by how much a reporter must fare worse at an instance than at
-	// its siblings to be counted among the hurt, in thousandths.
-	hurtBy = 100
-)
+// cleanRun is how many seconds of clean running are sealed as one row.
+const cleanRun = 10
 
 // Instance is what the ingest knows of one: which service it belongs to, and
 // who may look at it.
@@ -42,7 +30,7 @@ type Ingest struct {
 	refused   []*open             // rows with a refusal in them that [Ingest.SealEarly] did not look at
 	early     []TickRow           // rows of this second that are sealed already
 	watches   map[uint32]*eligibility.Watch
-	speakers  speakers
+	speakers  outcome.Identities
 	interval  int // seconds between one prober's looks
 	tick      int64
 	first     int64   // tick
@@ -50,7 +38,7 @@ type Ingest struct {
 	lastRows  int     // number of rows in the previous tick
 	found     []found // of the batch in hand; kept to be used again
 	crowded   uint64
-	discarded map[Reason]uint64
+	discarded map[outcome.Reason]uint64
 	bytes     map[string]uint64 // :: class → bytes as they came
 }
 
@@ -58,7 +46,8 @@ type Ingest struct {
 // running before it.
 type open struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
-	pass    uint64 // over a batch of outcomes that named it last
+	stats   outcome.Accumulator // since the last sealed row
+	pass    uint64              // over a batch of outcomes that named it last
 	service *service
 	early   int64 // the last tick that was sealed early: what comes then is of the next
 	self    *eligibility.Self
@@ -74,13 +63,14 @@ type open struct {
 	probeChanged bool // a probe failed, or is a prober's first success
 	selfChanged  bool // self differs from selfTold
 
-	row     eligibility.Outcomes // of this second, but for parts
-	parts   [kinds]parts         // of those most of whose results failed: each all that they saw
-	counted fare                 // the service's total when this instance last had results
-	clean   eligibility.Outcomes // of the clean seconds before it
+	row     outcome.Outcomes                      // of this second, but for parts
+	parts   [outcome.Dimensions]outcome.Breakdown // of those most of whose results failed: each all that they saw
+	counted outcome.Counts                        // the service's total when this instance last had results
+	clean   outcome.Outcomes                      // of the clean seconds before it
 
 	Instance
-	voices   *voices // nil until an identity of several streams calls it
+	recent   []sealedStats  // oldest first
+	voices   *outcome.Quota // nil until an identity of several streams calls it
 	probes   []eligibility.Probe
 	well     []uint32 // probers whose last look that was sealed was good
 	selfTold eligibility.Self
@@ -95,12 +85,12 @@ type open struct {
 type service struct {
 	name      string
 	instances int
-	now       fare            // of the second that is not sealed yet, by all reporters
-	total     fare            // all sealed results
-	groups    [kinds][]*group // of its callers, in the last seconds
-	unnamed   [kinds]int64    // when one of no name called last
-	called    int64           // the last tick in which callers are told apart
-	last      int64           // the last tick in which anybody called it
+	now       outcome.Counts               // of the second that is not sealed yet, by all reporters
+	total     outcome.Counts               // all sealed results
+	groups    [outcome.Dimensions][]*group // of its callers, in the last seconds
+	unnamed   [outcome.Dimensions]int64    // when one of no name called last
+	called    int64                        // the last tick in which callers are told apart
+	last      int64                        // the last tick in which anybody called it
 
 	dirty []*open // instances with unsealed evidence
 	free  []*open // unused entries
@@ -111,8 +101,8 @@ type service struct {
 // New makes an ingest whose next tick is the one after last.
 func New(last int64, probeInterval int) *Ingest {
 	return &Ingest{
-		services: map[string]*service{}, watches: map[uint32]*eligibility.Watch{}, speakers: speakers{}, interval: probeInterval, tick: last + 1, first: last + 1,
-		discarded: map[Reason]uint64{}, bytes: map[string]uint64{},
+		services: map[string]*service{}, watches: map[uint32]*eligibility.Watch{}, speakers: outcome.Identities{}, interval: probeInterval, tick: last + 1, first: last + 1,
+		discarded: map[outcome.Reason]uint64{}, bytes: map[string]uint64{},
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 func TestAProbersFirstGoodLookIsSealedInItsSecondAndLaterOnesTogether(t *testing.T) {
@@ -61,7 +62,7 @@ func TestALookThatCannotSayHowItsTargetIsIsDiscardedAndCounted(t *testing.T) {
 	if e, _ := tick.row(2); len(e.Probes) != looksCap {
 		t.Errorf("of one prober's second %d looks are sealed", len(e.Probes))
 	}
-	want := map[Reason]uint64{TooOld: 1, OutOfRange: 2, UnknownInstance: 1, NotAssigned: 1, TooMany: 2 * looksCap}
+	want := map[outcome.Reason]uint64{TooOld: 1, outcome.OutOfRange: 2, outcome.UnknownInstance: 1, NotAssigned: 1, outcome.TooMany: 2 * looksCap}
 	for reason, n := range want {
 		if got := in.Discarded()[reason]; got != n {
 			t.Errorf("discarded as %s are %d, want %d", reason, got, n)

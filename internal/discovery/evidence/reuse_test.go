@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 func TestIngest_NewInstanceInheritsNoEvidence(t *testing.T) {
@@ -18,7 +19,7 @@ func TestIngest_NewInstanceInheritsNoEvidence(t *testing.T) {
 		if rows := in.Seal().Rows; len(rows) != 1 || rows[0].Self == nil || rows[0].Outcomes != nil {
 			t.Fatalf("instance %d: got %+v, want only its self-report", x.Handle, rows)
 		}
-		in.Outcomes(r, Batch{Number: uint64(x.Handle), Rows: []Row{{Instance: x.Handle, Failed: 5}}})
+		in.Outcomes(r, Batch{Number: uint64(x.Handle), Rows: []outcome.Row{{Instance: x.Handle, Failed: 5}}})
 		in.Forget(x.Handle)
 	}
 	if len(entries) > 4 {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // Tick is a sealed second. It never changes.
@@ -19,6 +20,9 @@ type Tick struct {
 type TickRow struct {
 	Instance uint32
 	eligibility.Evidence
+	// Stats covers the requests since the instance's previous row; nil if there were none. It is
+	// outside Evidence so that it cannot affect verdicts.
+	Stats *outcome.Stats
 }
 
 // Seal ends the second and begins the next.
@@ -34,7 +38,7 @@ func (in *Ingest) Seal() Tick {
 		t.Rows = nil
 	}
 	slices.SortFunc(t.Rows, func(a, b TickRow) int { return cmp.Compare(a.Instance, b.Instance) })
-	in.speakers.forget(in.tick)
+	in.speakers.Expire(in.tick)
 	in.tick++
 	return t
 }
@@ -52,8 +56,8 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	}
 	for _, o := range s.dirty {
 		if o.early != in.tick {
-			o.service.now.take(o.settle(in.tick))
-			o.service.total.add(o.row)
+			o.service.now.Sub(o.settle(in.tick))
+			o.service.total.AddRow(o.row)
 		}
 	}
 	for _, o := range s.dirty {
@@ -62,10 +66,10 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 			o.countPeers()
 		}
 	}
-	if s.now.n > 0 {
+	if s.now.Results > 0 {
 		s.last = in.tick
 	}
-	s.now = fare{}
+	s.now = outcome.Counts{}
 	held := s.dirty[:0]
 	for _, o := range s.dirty {
 		if o.Handle == 0 { // forgotten meanwhile
@@ -73,13 +77,13 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 			continue
 		}
 		if o.early == in.tick { // what came after is of the next second
-			o.service.now.add(whole(o.row, &o.parts))
+			o.service.now.AddRow(outcome.Total(o.row, &o.parts))
 			held = append(held, o)
 			continue
 		}
 		in.doubt(o)
 		if e, full := o.seal(in.tick); full {
-			rows = append(rows, TickRow{o.Handle, e})
+			rows = append(rows, TickRow{o.Handle, e, o.sealStats(in.tick)})
 		}
 		if o.dirty {
 			held = append(held, o)
@@ -106,17 +110,18 @@ func (in *Ingest) SealEarly(take func(TickRow) bool) {
 		p := *o
 		p.probes, p.well = slices.Clone(o.probes), slices.Clone(o.well)
 		left := p.settle(in.tick)
-		o.service.now.take(left)
+		o.service.now.Sub(left)
 		p.compare()
 		in.doubt(&p)
 		e, full := p.seal(in.tick)
-		row := TickRow{o.Handle, e}
+		row := TickRow{Instance: o.Handle, Evidence: e}
 		if !full || !take(row) {
-			o.service.now.give(left)
+			o.service.now.Add(left)
 			continue
 		}
 		in.account(o)
 		*o = p
+		row.Stats = o.sealStats(in.tick)
 		o.early, o.dirty, o.closes = in.tick, false, 0
 		in.early = append(in.early, row)
 		o.service.dirty = slices.DeleteFunc(o.service.dirty, func(x *open) bool { return x == o })
@@ -160,7 +165,7 @@ func (o *open) seal(now int64) (e eligibility.Evidence, full bool) {
 	bad := o.row.Failed > 0 || closes && o.row.OK == 0 && o.service.last == now
 	if !bad {
 		add(&o.clean, o.row)
-		o.row = eligibility.Outcomes{}
+		o.row = outcome.Outcomes{}
 	}
 	e.Charged, o.out = o.out, nil
 	if !bad && !o.probeChanged && !o.selfChanged && !closes && e.Charged == nil && (now+int64(o.Handle))%cleanRun != 0 {
@@ -179,7 +184,7 @@ func (o *open) seal(now int64) (e eligibility.Evidence, full bool) {
 	if o.self != nil {
 		e.Self, o.selfTold, o.selfAt = o.self, *o.self, now
 	}
-	o.row, o.clean, o.probes, o.self, o.cleanAt = eligibility.Outcomes{}, eligibility.Outcomes{}, o.probes[:0], nil, 0
+	o.row, o.clean, o.probes, o.self, o.cleanAt = outcome.Outcomes{}, outcome.Outcomes{}, o.probes[:0], nil, 0
 	o.probeChanged, o.selfChanged = false, false
 	o.dirty = now < o.closes
 	return e, e.Charged != nil || len(e.Outcomes) > 0 || len(e.Probes) > 0 || e.Self != nil
@@ -220,7 +225,7 @@ func runs(probes []eligibility.Probe) (out []eligibility.Probe) {
 }
 
 // add puts a second to a run.
-func add(run *eligibility.Outcomes, row eligibility.Outcomes) {
+func add(run *outcome.Outcomes, row outcome.Outcomes) {
 	run.OK += row.OK
 	run.PeerResults += row.PeerResults
 	run.PeerFailed += row.PeerFailed

@@ -11,6 +11,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // Segment is a run of sealed ticks as it is kept: a line of JSON that says what
@@ -39,7 +40,7 @@ type head struct {
 }
 
 const (
-	format      = "fairlead evidence 4"
+	format      = "fairlead evidence 5"
 	maxSegment  = 256 << 20 // bytes, unpacked
 	maxHeadLine = 64 << 20
 )
@@ -112,13 +113,8 @@ func Decode(r io.Reader) (*Segment, error) {
 	return s, nil
 }
 
-// appendTick writes a tick. That a leader begins with it is a row of the handle 0,
-// which is nobody's: earlier programs pass it over.
 func appendTick(b []byte, t Tick) []byte {
-	if t.Begins {
-		t.Rows = append([]TickRow{{}}, t.Rows...)
-	}
-	b = binary.AppendVarint(b, t.Number)
+	b = append(binary.AppendVarint(b, t.Number), flag(t.Begins))
 	b = binary.AppendUvarint(b, uint64(len(t.Rows)))
 	for _, r := range t.Rows {
 		b = binary.AppendUvarint(b, uint64(r.Instance))
@@ -139,30 +135,36 @@ func appendTick(b []byte, t Tick) []byte {
 		b = binary.AppendUvarint(b, uint64(len(r.Outcomes)))
 		for _, o := range r.Outcomes {
 			b = append(b, o.Span)
-			for _, n := range []uint64{uint64(o.OK), uint64(o.Failed), uint64(o.Compared), o.Expected} {
-				b = binary.AppendUvarint(b, n)
-			}
-			for _, s := range []eligibility.Sketch{o.Reporters, o.Hurt, o.Refusing} {
+			b = appendNumbers(b, uint64(o.OK), uint64(o.Failed), uint64(o.Compared), o.Expected)
+			for _, s := range []outcome.Sketch{o.Reporters, o.Hurt, o.Refusing} {
 				b = binary.LittleEndian.AppendUint64(b, uint64(s))
 			}
-			for _, n := range []uint32{o.Unanswered, o.PeerResults, o.PeerFailed} {
-				b = binary.AppendUvarint(b, uint64(n))
-			}
+			b = appendNumbers(b, o.Unanswered, o.PeerResults, o.PeerFailed)
 			b = appendSources(b, o.Sources)
 		}
 		b = appendCharged(b, r.Charged)
+		b = append(b, flag(r.Stats != nil))
+		if s := r.Stats; s != nil {
+			b = appendNumbers(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(len(s.Latency)))
+			b = appendNumbers(b, s.Latency...)
+		}
 	}
 	return b
 }
 
-func appendSources(b []byte, sources eligibility.Sources) []byte {
+func appendNumbers[T uint32 | uint64](b []byte, numbers ...T) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	return b
+}
+
+func appendSources(b []byte, sources outcome.Sources) []byte {
 	b = binary.AppendUvarint(b, uint64(len(sources)))
 	for _, s := range sources {
 		b = binary.AppendUvarint(b, uint64(len(s.Identity)))
 		b = append(b, s.Identity...)
-		for _, n := range []uint64{s.Results, s.Failed, s.Compared, s.Expected} {
-			b = binary.AppendUvarint(b, n)
-		}
+		b = appendNumbers(b, s.Results, s.Failed, s.Compared, s.Expected)
 	}
 	return b
 }
@@ -228,12 +230,9 @@ func (d *decoder) tick() (t Tick) {
 		return t
 	}
 	d.b, t.Number = d.b[size:], number
+	t.Begins = d.bytes(1)[0] == 1
 	for range d.count() {
-		if r := d.row(); r.Instance == 0 {
-			t.Begins = true
-		} else {
-			t.Rows = append(t.Rows, r)
-		}
+		t.Rows = append(t.Rows, d.row())
 		if d.bad {
 			break
 		}
@@ -258,14 +257,14 @@ func (d *decoder) row() TickRow {
 		}
 	}
 	for range d.count() {
-		o := eligibility.Outcomes{Span: d.bytes(1)[0]}
+		o := outcome.Outcomes{Span: d.bytes(1)[0]}
 		o.OK, o.Failed, o.Compared, o.Expected = uint32(d.number()), uint32(d.number()), uint32(d.number()), d.number()
-		for _, s := range []*eligibility.Sketch{&o.Reporters, &o.Hurt, &o.Refusing} {
-			*s = eligibility.Sketch(binary.LittleEndian.Uint64(d.bytes(8)))
+		for _, s := range []*outcome.Sketch{&o.Reporters, &o.Hurt, &o.Refusing} {
+			*s = outcome.Sketch(binary.LittleEndian.Uint64(d.bytes(8)))
 		}
 		o.Unanswered, o.PeerResults, o.PeerFailed = uint32(d.number()), uint32(d.number()), uint32(d.number())
 		for range d.count() {
-			s := eligibility.Source{Identity: string(d.bytes(d.count()))}
+			s := outcome.Source{Identity: string(d.bytes(d.count()))}
 			s.Results, s.Failed, s.Compared, s.Expected = d.number(), d.number(), d.number(), d.number()
 			o.Sources = append(o.Sources, s)
 		}
@@ -274,6 +273,13 @@ func (d *decoder) row() TickRow {
 	if d.bytes(1)[0] == 1 {
 		r.Charged = &eligibility.Charged{Revision: d.bytes(1)[0] == 1, Caller: string(d.bytes(d.count()))}
 		r.Charged.Results, r.Charged.Failed = uint32(d.number()), uint32(d.number())
+	}
+	if d.bytes(1)[0] == 1 {
+		r.Stats = &outcome.Stats{Requests: uint32(d.number()), Errors: uint32(d.number())}
+		r.Stats.BusyMicros = d.number()
+		for range d.count() {
+			r.Stats.Latency = append(r.Stats.Latency, d.number())
+		}
 	}
 	return r
 }

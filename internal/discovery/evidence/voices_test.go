@@ -4,14 +4,14 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // crowd are the streams of one identity, to control or to a relay.
 type crowd struct {
 	in      *Ingest
 	handles map[string]uint32
-	merger  *Merger // nil: they report to control
+	merger  *outcome.Merger // nil: they report to control
 	relay   Relay
 	told    []*Reporter
 	second  uint64
@@ -32,16 +32,16 @@ func crowdOf(n int, relayed bool) *crowd {
 
 // tell has each stream tell what it saw in a second, and one caller of another name
 // beside them, and gives what is sealed of the first instance.
-func (c *crowd) tell(seen func(stream int) []Seen) (out eligibility.Outcomes) {
+func (c *crowd) tell(seen func(stream int) []outcome.Observation) (out outcome.Outcomes) {
 	c.second++
-	take := func(r *Reporter, seen []Seen) {
+	take := func(r *Reporter, seen []outcome.Observation) {
 		if c.merger != nil {
-			c.merger.Take(&r.Teller, c.second, seen)
+			c.merger.Take(&r.Stream, c.second, seen)
 			return
 		}
 		b := Batch{Number: c.second}
 		for _, s := range seen {
-			b.Rows = append(b.Rows, Row{Instance: c.handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
+			b.Rows = append(b.Rows, outcome.Row{Instance: c.handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
 		}
 		c.in.Outcomes(r, b)
 	}
@@ -53,7 +53,7 @@ func (c *crowd) tell(seen func(stream int) []Seen) (out eligibility.Outcomes) {
 	}
 	e, _ := c.in.Seal().row(c.handles["a0"])
 	for _, o := range e.Outcomes {
-		join(&out, o)
+		outcome.Join(&out, o)
 	}
 	return out
 }
@@ -63,15 +63,17 @@ func TestTheStreamsOfOneIdentityWeighTogetherAsMuchAsOne(t *testing.T) {
 		for _, streams := range []int{1, 2, 40, 1000} {
 			t.Run(fmt.Sprintf("%d streams, by a relay %v", streams, relayed), func(t *testing.T) {
 				c := crowdOf(streams, relayed)
-				all := eligibility.Outcomes{}
+				all := outcome.Outcomes{}
 				for second := range 20 {
-					o := c.tell(func(int) []Seen { return []Seen{{Instance: "a0", OK: 30, Failed: 10}, {Instance: "a1", OK: 40}} })
+					o := c.tell(func(int) []outcome.Observation {
+						return []outcome.Observation{{Instance: "a0", OK: 30, Failed: 10}, {Instance: "a1", OK: 40}}
+					})
 					if second >= 10 { // it is known by then how many they are
-						join(&all, o)
+						outcome.Join(&all, o)
 					}
 				}
-				if n := all.OK + all.Failed; n < 9*Cap || n > 10*Cap || 5*all.Failed < n || 7*all.Failed > 2*n {
-					t.Errorf("in ten seconds %d results count, of which %d failed; want about %d, and a quarter of them", n, all.Failed, 10*Cap)
+				if n := all.OK + all.Failed; n < 9*outcome.Cap || n > 10*outcome.Cap || 5*all.Failed < n || 7*all.Failed > 2*n {
+					t.Errorf("in ten seconds %d results count, of which %d failed; want about %d, and a quarter of them", n, all.Failed, 10*outcome.Cap)
 				}
 				if all.Reporters.Count() != 1 || all.Hurt.Count() != 1 {
 					t.Errorf("they are %d reporters, of whom %d fare worse; want one", all.Reporters.Count(), all.Hurt.Count())
@@ -85,11 +87,11 @@ func TestOfAnIdentityWithManyStreamsOneThatFailsIsHeardAsOneOfThem(t *testing.T)
 	c := crowdOf(200, false)
 	failed, all := uint32(0), uint32(0)
 	for range 60 {
-		o := c.tell(func(stream int) []Seen {
+		o := c.tell(func(stream int) []outcome.Observation {
 			if stream == 0 { // it speaks first in each second
-				return []Seen{{Instance: "a0", Failed: 100}, {Instance: "a1", OK: 100}}
+				return []outcome.Observation{{Instance: "a0", Failed: 100}, {Instance: "a1", OK: 100}}
 			}
-			return []Seen{{Instance: "a0", OK: 100}, {Instance: "a1", OK: 100}}
+			return []outcome.Observation{{Instance: "a0", OK: 100}, {Instance: "a1", OK: 100}}
 		})
 		failed, all = failed+o.Failed, all+o.OK+o.Failed
 	}
@@ -102,9 +104,9 @@ func TestWhatManyStreamsOfOneIdentitySeldomSeeCountsWhole(t *testing.T) {
 	c := crowdOf(200, false)
 	results := uint32(0)
 	for second := range 30 {
-		o := c.tell(func(stream int) []Seen { // ten calls a second, by ever others
+		o := c.tell(func(stream int) []outcome.Observation { // ten calls a second, by ever others
 			if (stream+second)%20 == 0 {
-				return []Seen{{Instance: "a0", OK: 1}}
+				return []outcome.Observation{{Instance: "a0", OK: 1}}
 			}
 			return nil
 		})
@@ -119,13 +121,15 @@ func TestARefusalOfOneOfManyStreamsCountsAtOnce(t *testing.T) {
 	for _, relayed := range []bool{false, true} {
 		c := crowdOf(200, relayed)
 		for range 10 {
-			c.tell(func(int) []Seen { return []Seen{{Instance: "a0", OK: 100}, {Instance: "a1", OK: 100}} })
+			c.tell(func(int) []outcome.Observation {
+				return []outcome.Observation{{Instance: "a0", OK: 100}, {Instance: "a1", OK: 100}}
+			})
 		}
-		o := c.tell(func(stream int) []Seen {
+		o := c.tell(func(stream int) []outcome.Observation {
 			if stream == 7 {
-				return []Seen{{Instance: "a0", Failed: 1, Refused: 1}, {Instance: "a1", OK: 100}}
+				return []outcome.Observation{{Instance: "a0", Failed: 1, Refused: 1}, {Instance: "a1", OK: 100}}
 			}
-			return []Seen{{Instance: "a1", OK: 100}}
+			return []outcome.Observation{{Instance: "a1", OK: 100}}
 		})
 		if o.Refusing.Count() != 1 || o.Failed != 1 {
 			t.Errorf("by a relay %v: %+v", relayed, o)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // Look is one look of a prober at one target.
@@ -30,8 +31,8 @@ const (
 func (in *Ingest) Probes(prober uint32, looks []Look) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if len(looks) > MaxRows {
-		in.discarded[TooLarge] += uint64(len(looks))
+	if len(looks) > outcome.MaxRows {
+		in.discarded[outcome.TooLarge] += uint64(len(looks))
 		return
 	}
 	w := in.watches[prober]
@@ -43,17 +44,17 @@ func (in *Ingest) Probes(prober uint32, looks []Look) {
 		o := in.instances.Get(l.Instance)
 		switch {
 		case o == nil:
-			in.discarded[UnknownInstance]++
+			in.discarded[outcome.UnknownInstance]++
 		case !o.Profile.Probe:
-			in.discarded[Undeclared]++
+			in.discarded[outcome.Undeclared]++
 		case !slices.Contains(o.Probers, prober) && !slices.Contains(o.Before, prober):
 			in.discarded[NotAssigned]++
 		case l.Result > eligibility.Refused || l.Age < 0:
-			in.discarded[OutOfRange]++
+			in.discarded[outcome.OutOfRange]++
 		case l.Age > oldestLook:
 			in.discarded[TooOld]++
 		case o.looksBy(prober) >= looksCap:
-			in.discarded[TooMany]++
+			in.discarded[outcome.TooMany]++
 		default:
 			w.See(l.Instance, l.Result, in.tick)
 			in.touch(o)
@@ -131,15 +132,15 @@ func (in *Ingest) self(by, about uint32, s *eligibility.Self) {
 	o := in.instances.Get(about)
 	switch {
 	case o == nil:
-		in.discarded[UnknownInstance]++
+		in.discarded[outcome.UnknownInstance]++
 	case by != about:
 		in.discarded[NotItself]++
 	case !o.Profile.Self:
-		in.discarded[Undeclared]++
+		in.discarded[outcome.Undeclared]++
 		o.service.undeclared.self = in.tick
 	case o.self == s: // already recorded and not sealed yet
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
-		in.discarded[OutOfRange]++
+		in.discarded[outcome.OutOfRange]++
 	default:
 		in.touch(o)
 		o.self, o.selfChanged = s, o.selfAt == 0 || !same(*s, o.selfTold)

@@ -1,4 +1,4 @@
-package eligibility
+package outcome
 
 import (
 	"cmp"
@@ -9,16 +9,11 @@ import (
 // Sample counts request results at one instance. Compared and Expected are as in [Outcomes].
 type Sample struct{ Results, Failed, Compared, Expected uint64 }
 
-// Sample returns the row's counts.
-func (x Outcomes) Sample() Sample {
-	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
-}
-
-func (s Sample) plus(o Sample) Sample {
+func (s Sample) Plus(o Sample) Sample {
 	return Sample{s.Results + o.Results, s.Failed + o.Failed, s.Compared + o.Compared, s.Expected + o.Expected}
 }
 
-func (s Sample) minus(o Sample) Sample {
+func (s Sample) Minus(o Sample) Sample {
 	sub := func(a, b uint64) uint64 { return a - min(a, b) }
 	return Sample{
 		sub(s.Results, o.Results), sub(s.Failed, o.Failed),
@@ -26,11 +21,9 @@ func (s Sample) minus(o Sample) Sample {
 	}
 }
 
-func (s Sample) halved() Sample {
+func (s Sample) Halved() Sample {
 	return Sample{s.Results / 2, s.Failed / 2, s.Compared / 2, s.Expected / 2}
 }
-
-func (s Sample) failureRate() Permille { return share(sum(s.Failed), sum(s.Results)) }
 
 // Source sums the reports of one identity that contained failures.
 type Source struct {
@@ -38,7 +31,7 @@ type Source struct {
 	Sample
 }
 
-func (s Source) isGateway() bool { return strings.HasPrefix(s.Identity, "gateway/") }
+func (s Source) IsGateway() bool { return strings.HasPrefix(s.Identity, "gateway/") }
 
 // MaxSources limits the length of [Sources].
 const MaxSources = 8
@@ -55,7 +48,7 @@ func (ss Sources) Merge(more Sources) Sources {
 	out := append(make(Sources, 0, len(ss)+len(more)), ss...)
 	for _, s := range more {
 		if i := slices.IndexFunc(out, func(o Source) bool { return o.Identity == s.Identity }); i >= 0 {
-			out[i].Sample = out[i].plus(s.Sample)
+			out[i].Sample = out[i].Plus(s.Sample)
 		} else {
 			out = append(out, s)
 		}
@@ -66,8 +59,8 @@ func (ss Sources) Merge(more Sources) Sources {
 	return out[:min(len(out), MaxSources)]
 }
 
-// attribution names the identities, as a suffix for an explanation.
-func (ss Sources) attribution() string {
+// Attribution names the identities, as a suffix for an explanation.
+func (ss Sources) Attribution() string {
 	if len(ss) == 0 {
 		return ""
 	}

@@ -1,26 +1,24 @@
-package evidence
+package outcome
 
 import (
 	"maps"
 	"math"
 	"math/bits"
-
-	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// speakers are the identities that report. The processes of one caller share
+// Identities are the identities that report. The processes of one caller share
 // theirs, each with a stream of its own: together they weigh as much as one stream
 // may. It grows with identities.
-type speakers map[uint64]speaker // :: hash of the identity → who spoke by it
+type Identities map[uint64]speaker // :: hash of the identity → who spoke by it
 
 type speaker struct {
-	stream *Teller // the last that spoke
+	stream *Stream // the last that spoke
 	at     int64   // the tick in which it did
 	shared int64   // the last tick in which another one had spoken just before; 0 is never
 }
 
-// several notes that a stream speaks, and reports whether others do by its identity.
-func (s speakers) several(t *Teller, now int64) bool {
+// Shared notes that a stream speaks, and reports whether others do by its identity.
+func (s Identities) Shared(t *Stream, now int64) bool {
 	x := s[t.hash]
 	if x.stream != nil && x.stream != t && now-x.at <= 1 {
 		x.shared = now
@@ -33,16 +31,16 @@ func (s speakers) several(t *Teller, now int64) bool {
 // forgetEvery so many ticks it is looked who speaks no more.
 const forgetEvery = 64
 
-func (s speakers) forget(now int64) {
+func (s Identities) Expire(now int64) {
 	if now%forgetEvery == 0 {
 		maps.DeleteFunc(s, func(_ uint64, x speaker) bool { return now-x.at > 1 })
 	}
 }
 
-// voices are what identities of several streams say of one instance in a second.
+// Quota are what identities of several streams say of one instance in a second.
 // They are told apart by their bits in a sketch, so that it is as much however
 // many there are: those of one bit share what one may say.
-type voices struct {
+type Quota struct {
 	tick int64
 	of   [64]voice
 }
@@ -53,10 +51,10 @@ type voice struct {
 	refused     bool   // a refusal of this second counted
 }
 
-// scale leaves of what one stream saw its part of what all streams of its identity
+// Scale leaves of what one stream saw its part of what all streams of its identity
 // may say: each has the same say, whoever speaks first. Of so little that it is no
 // whole result the rest counts with what comes next; a refusal counts at once.
-func (v *voices) scale(x eligibility.Outcomes, now int64) eligibility.Outcomes {
+func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
 	v.turn(now)
 	n := x.OK + x.Failed
 	one := &v.of[bits.TrailingZeros64(uint64(x.Reporters))]
@@ -78,7 +76,7 @@ func (v *voices) scale(x eligibility.Outcomes, now int64) eligibility.Outcomes {
 	return x
 }
 
-func (v *voices) turn(now int64) {
+func (v *Quota) turn(now int64) {
 	if v.tick == now {
 		return
 	}

@@ -1,0 +1,137 @@
+package outcome
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// Stats describes the requests to one instance without the per-reporter caps. A single reporter can
+// dominate these numbers, so verdicts do not use them.
+type Stats struct {
+	Requests, Errors uint32
+	Timing
+}
+
+// Timing holds the durations of a set of attempts.
+type Timing struct {
+	BusyMicros uint64    // total duration, whatever the result
+	Latency    Histogram // time to first byte of successful attempts
+}
+
+// Histogram lists the non-empty latency buckets in ascending order, each as count*32 + index.
+type Histogram []uint64
+
+const buckets = 32
+
+// bounds holds the upper bound of each bucket, from 0.5 ms to 23 s. The last bucket also holds all
+// longer durations. The bounds are part of the wire and segment formats.
+var bounds = func() (b [buckets]time.Duration) {
+	for i := range b {
+		b[i] = [2]time.Duration{500_000, 707_107}[i%2] << (i / 2)
+	}
+	return b
+}()
+
+// Quantile estimates the q-quantile by interpolating within its bucket. It is zero if h is empty.
+func (h Histogram) Quantile(q float64) time.Duration {
+	var rank float64
+	for _, entry := range h {
+		rank += float64(entry / buckets)
+	}
+	rank *= q
+	for _, entry := range h {
+		i, n := entry%buckets, float64(entry/buckets)
+		if rank <= n {
+			var lower time.Duration
+			if i > 0 {
+				lower = bounds[i-1]
+			}
+			return lower + time.Duration(float64(bounds[i]-lower)*rank/n)
+		}
+		rank -= n
+	}
+	return 0
+}
+
+// Accumulator sums untrusted Stats without allocating. Sums saturate instead of overflowing.
+type Accumulator struct {
+	latency          [buckets]uint32
+	busyMicros       uint64
+	requests, errors uint32
+}
+
+// maxBusy limits the busy time per request.
+const maxBusy = time.Hour
+
+// AddRow adds a valid row.
+func (a *Accumulator) AddRow(r *Row) { a.add(r.OK+r.Failed, r.Failed, r.Timing) }
+
+// Add adds s, clamping values that are inconsistent with its request count.
+func (a *Accumulator) Add(s *Stats) { a.add(s.Requests, min(s.Errors, s.Requests), &s.Timing) }
+
+func (a *Accumulator) add(requests, errors uint32, t *Timing) {
+	saturatingAdd(&a.requests, requests)
+	saturatingAdd(&a.errors, errors)
+	if t == nil {
+		return
+	}
+	saturatingAdd(&a.busyMicros, min(t.BusyMicros, uint64(requests)*uint64(maxBusy/time.Microsecond)))
+	successes := uint64(requests - errors)
+	for _, entry := range t.Latency[:min(len(t.Latency), buckets)] {
+		n := min(entry/buckets, successes)
+		successes -= n
+		saturatingAdd(&a.latency[entry%buckets], uint32(n))
+	}
+}
+
+func saturatingAdd[T uint32 | uint64](sum *T, n T) { *sum += min(n, ^*sum) }
+
+// Empty reports whether no requests have been added.
+func (a *Accumulator) Empty() bool { return a.requests == 0 }
+
+// Stats returns the sums.
+func (a *Accumulator) Stats() Stats {
+	entries := make(Histogram, 0, buckets)
+	for i, n := range &a.latency {
+		if n > 0 {
+			entries = append(entries, uint64(n)*buckets+uint64(i))
+		}
+	}
+	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...)}}
+}
+
+// Recorder collects a client's timings for one instance. It is lock-free and safe for concurrent use.
+type Recorder struct {
+	busyMicros atomic.Uint64
+	// Allocated on first use, because a client may know many instances that it never calls.
+	latency atomic.Pointer[[buckets]atomic.Uint32]
+}
+
+// Record adds an attempt. Durations that are not positive are ignored; latency must be zero unless
+// the attempt succeeded.
+func (r *Recorder) Record(latency, busy time.Duration) {
+	if busy > 0 {
+		r.busyMicros.Add(uint64(min(busy, maxBusy).Microseconds()))
+	}
+	if latency <= 0 {
+		return
+	}
+	if r.latency.Load() == nil {
+		r.latency.CompareAndSwap(nil, new([buckets]atomic.Uint32))
+	}
+	i, _ := slices.BinarySearch(bounds[:buckets-1], latency)
+	r.latency.Load()[i].Add(1)
+}
+
+// Flush returns the recorded timings and resets them.
+func (r *Recorder) Flush() (busyMicros uint64, latency Histogram) {
+	if counts := r.latency.Load(); counts != nil {
+		for i := range counts {
+			if counts[i].Load() > 0 {
+				latency = append(latency, uint64(counts[i].Swap(0))*buckets+uint64(i))
+			}
+		}
+	}
+	return r.busyMicros.Swap(0), latency
+}
