@@ -8,12 +8,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Admits refuses what the script has deployed.
-func (p *plane) Admits(r engine.Registration) error {
+func (p *plane) Admits(r lease.Registration) error {
 	var d service.Desired
 	if err := p.read(service.KindDesired, r.Service, &d); err != nil || d.Service == "" {
 		return err
@@ -22,9 +23,9 @@ func (p *plane) Admits(r engine.Registration) error {
 }
 
 // Register enters the row, as the leader does.
-func (p *plane) Register(_ context.Context, r engine.Registration) (string, error) {
+func (p *plane) Register(_ context.Context, r lease.Registration) (string, error) {
 	id := "lease-of-" + r.Service
-	return id, p.put(engine.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, By: r.By, Address: r.Address})
+	return id, p.put(engine.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.By, Address: r.Address})
 }
 
 func (p *plane) Renew(string, string, workload.Word) error { return nil }

@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -141,7 +142,7 @@ type plane struct {
 	lines       []service.LogLine
 	lag         time.Duration
 	lost        int // seconds of a trial's evidence
-	differences []engine.Difference
+	differences []inventory.Difference
 	guards      []engine.GuardState
 	written     chan struct{} // closed by the next line
 	deposed     chan struct{} // one for each reader of lines that is to be turned away
@@ -234,10 +235,10 @@ func (gateways) States() []routing.GatewayState {
 }
 
 // Runtime says what the script made of it.
-func (p *plane) Runtime() ([]engine.SourceState, []engine.Difference, bool) {
+func (p *plane) Runtime() ([]inventory.SourceState, []inventory.Difference, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return []engine.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Heard: true, Lag: p.lag}}, p.differences, true
+	return []inventory.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Heard: true, Lag: p.lag}}, p.differences, true
 }
 
 // Try condemns what would remove by a tenth of the results.
@@ -528,7 +529,7 @@ func (p *plane) do(args []string) error {
 	case "differs": // an instance's row from what its host says
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.differences = append(p.differences, engine.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], What: engine.HeldDrop, Authority: "-", Registry: "registered"})
+		p.differences = append(p.differences, inventory.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], What: inventory.HeldDrop, Authority: "-", Registry: "registered"})
 		return nil
 	case "lags": // the host's last word is so old
 		p.mu.Lock()

@@ -22,6 +22,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -61,9 +65,18 @@ func (c *controlRole) assemble() {
 		Peer: peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
 	})
 	c.p.ops.Registry().MustRegister(c.views.Collector())
+	leases := lease.New(lease.Config{
+		CheckPort: checkPort, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+	})
 	c.discovery = engine.New(engine.Config{
-		Store: c.store, Bucket: c.bucket, Hosts: c.hosts.Snapshots(), Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
-		CheckPort: checkPort,
+		Store: c.store, Bucket: c.bucket, Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+		Sources: func(l engine.Lead) []source.Source {
+			return []source.Source{
+				host.Source{Hosts: c.hosts.Snapshots()},
+				leases,
+				static.Source{Store: c.store, Sequence: l.Sequence},
+			}
+		},
 	})
 	c.witness = ingest.New(ingest.Config{PeerName: peerName, Reporter: c.reporter, Merged: c.merged, Probing: c.probing()})
 	c.leader = controller.New(wired(controller.Config{
@@ -75,7 +88,7 @@ func (c *controlRole) assemble() {
 	c.drills = newDrills(c)
 	c.api = api.New(api.Config{
 		Drills: c.drills,
-		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: c.discovery,
+		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: leases,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, NewID: newID, Rand: rand.Reader, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
 		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,

@@ -24,6 +24,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -168,7 +170,9 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	publisher := viewstream.New(viewstream.Config{Log: log})
 	f.plane = engine.New(engine.Config{
-		Store: st, Bucket: blobs, Hosts: hosts.Snapshots(), Views: publisher,
+		Store: st, Bucket: blobs, Sources: func(engine.Lead) []source.Source {
+			return []source.Source{hostsource.Source{Hosts: hosts.Snapshots()}}
+		}, Views: publisher,
 		Logger: log, Metrics: f.metrics,
 	})
 	f.startMirror(st, f.populate(instances))

@@ -12,6 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -61,7 +63,9 @@ func (r *restoreRig) startControl() {
 	r.unheard("a")
 	r.unheard("b")
 	r.control = r.start(options{edit: func(c *controller.Config) {
-		d := engine.New(engine.Config{Store: c.Store, Bucket: bucket, Hosts: r.hosts, Views: r.client})
+		d := engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Lead) []source.Source {
+			return []source.Source{hostsource.Source{Hosts: r.hosts}}
+		}, Views: r.client})
 		c.Verdicts, c.Callers = discoveryVerdicts{d}, d
 		c.Beside = func(ctx context.Context, l controller.Lead) { d.Run(ctx, l) }
 	}})

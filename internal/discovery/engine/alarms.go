@@ -3,7 +3,6 @@ package engine
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
-	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -75,22 +73,11 @@ func (t *term) charged() {
 // dropped raises and clears the alarms of services of which a host's answer lacks
 // too much: until another answer says the same, or says otherwise.
 func (t *term) dropped() {
-	for name := range t.held {
-		missing, all, hosts := 0, 0, map[string]bool{}
-		for _, x := range t.reg.Of(name) {
-			if x.Source != registry.Host || x.Gone {
-				continue
-			}
-			if all++; x.Missing > 0 {
-				missing++
-				hosts[x.Host] = true
-			}
-		}
+	held := t.inventory.Held()
+	for name := range t.known {
 		text := ""
-		if missing > 0 {
-			text = fmt.Sprintf("host %s no longer lists %d of %d instances, and does not say why: they stay until another answer says so too; see fairlead source diff", strings.Join(slices.Sorted(maps.Keys(hosts)), ", "), missing, all)
-		} else {
-			delete(t.held, name)
+		if h, ok := held[name]; ok {
+			text = fmt.Sprintf("%s no longer lists %d of %d instances, and does not say why: they stay until another answer says so too; see fairlead source diff", strings.Join(h.Scopes, ", "), h.Missing, h.Total)
 		}
 		t.alarm(name, AlarmDropped, text)
 	}

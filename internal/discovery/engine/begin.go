@@ -12,11 +12,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -43,70 +44,55 @@ type term struct {
 	flush   chan struct{} // holds one: it is time to write a segment
 	hurried chan struct{} // holds one: something is urgent
 
-	mu          sync.Mutex
-	reg         *registry.Registry
-	eval        *evaluate.Evaluator
-	first       int64                           // the term's first tick
-	contracts   map[string]eligibility.Contract // :: service → declared contract
-	governed    map[string]policy.Policy        // :: service → declared policy
-	trips       map[string][]trip               // :: service → trips of its guard
-	tripDocs    map[string]string               // :: service → its trips as they are, or are to be, on disk
-	reserved    uint32                          // the first handle that the store does not know to be taken
-	handles     map[string]uint32               // :: instance → its handle of an earlier term
-	known       map[string]bool                 // :: service → the evaluator has its route
-	ended       map[string]int64                // :: instance → tick at which it was gone and not listed
-	alarms      map[string]map[string]Alarm     // :: service → kind → alarm in force
-	fares       map[string]*fares               // :: service → how its requests fare; none that are quiet
-	renewed     map[string]int64                // :: leased instance → tick at which it was renewed last
-	unroutedAs  map[string][]string             // :: service without a deployment → revisions in its view
-	externalsAt uint64                          // sequence at which external services were read
-	words       map[string]workload.Word        // :: instance → what it says about itself
-	details     map[string]string               // :: instance → why it is not live, as its host sees it
-	hostCache   map[string]*cachedHost          // by host name
-	answers     map[string]answered             // :: host → its last answer that counted as another
-	readAt      uint64                          // sequence at which contracts were read
-	routesAt    uint64                          // sequence at which routes were read
-	followed    uint64                          // routesAt as who waits for it was told
-	routed      map[string]routetable.Route     // :: service → its route, as the evaluator has it
-	turning     map[string]bool                 // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
-	unconfirmed map[string]bool                 // IDs of stored instances that no host has reported in this term
-	sealed      uint64
-	heldDrops   uint64           // instances whose drop from a listing was held
-	held        map[string]bool  // :: service → some of its instances are held so
-	leaving     map[string]int64 // :: instance that is to stop by plan → tick at which that was said
-	rest        slo.Rest         // what waits to be published
-	tempo       slo.Pace
-	began       time.Time
-	took        time.Duration // of the last second, for its work
-	probing     *probing
-	detection   detection
-	sealedAt    time.Time           // of the last tick, for people
-	declared    []registry.Instance // somebody else's, as declared
-	declaredAt  time.Time           // when they were read last; zero is never
-	declaredBad time.Time           // since when one of them cannot be read; zero is that all can
-	away        bucketAway
-	over        bool // the term has ended
-
-	leaseRefusals map[string]int // consecutive refused port checks of expired leases, by instance ID
-	leasesRemoved uint64         // expired leases removed after refused port checks
+	mu         sync.Mutex
+	reg        *registry.Registry
+	inventory  *inventory.Inventory
+	tasks      sync.WaitGroup
+	eval       *evaluate.Evaluator
+	first      int64                           // the term's first tick
+	contracts  map[string]eligibility.Contract // :: service → declared contract
+	governed   map[string]policy.Policy        // :: service → declared policy
+	trips      map[string][]trip               // :: service → trips of its guard
+	tripDocs   map[string]string               // :: service → its trips as they are, or are to be, on disk
+	reserved   uint32                          // the first handle that the store does not know to be taken
+	known      map[string]bool                 // :: service → the evaluator has its route
+	alarms     map[string]map[string]Alarm     // :: service → kind → alarm in force
+	fares      map[string]*fares               // :: service → how its requests fare; none that are quiet
+	unroutedAs map[string][]string             // :: service without a deployment → revisions in its view
+	readAt     uint64                          // sequence at which contracts were read
+	routesAt   uint64                          // sequence at which routes were read
+	followed   uint64                          // routesAt as who waits for it was told
+	routed     map[string]routetable.Route     // :: service → its route, as the evaluator has it
+	turning    map[string]bool                 // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
+	sealed     uint64
+	rest       slo.Rest // what waits to be published
+	tempo      slo.Pace
+	began      time.Time
+	took       time.Duration // of the last second, for its work
+	probing    *probing
+	detection  detection
+	sealedAt   time.Time // of the last tick, for people
+	away       bucketAway
+	over       bool // the term has ended
 }
 
 // begin rebuilds from the recorded transitions and the kept ticks. Nil: ctx
 // ended before the store answered.
 func (p *Plane) begin(ctx context.Context, l Lead) *term {
 	t := &term{
-		held: map[string]bool{}, leaving: map[string]int64{}, routed: map[string]routetable.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), keeper: evidence.NewKeeper(p.cfg.Bucket, l.Epoch().Incarnation), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1), archive: NewArchive(p.cfg.Bucket),
-		contracts: map[string]eligibility.Contract{}, governed: map[string]policy.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{}, handles: map[string]uint32{},
-		known: map[string]bool{}, ended: map[string]int64{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, words: map[string]workload.Word{}, answers: map[string]answered{}, details: map[string]string{}, renewed: map[string]int64{}, unroutedAs: map[string][]string{},
+		routed: map[string]routetable.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), keeper: evidence.NewKeeper(p.cfg.Bucket, l.Epoch().Incarnation), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1), archive: NewArchive(p.cfg.Bucket),
+		contracts: map[string]eligibility.Contract{}, governed: map[string]policy.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{},
+		known: map[string]bool{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, unroutedAs: map[string][]string{},
 	}
-	t.hostCache = map[string]*cachedHost{}
-	t.leaseRefusals = map[string]int{}
 	t.detection.begin(p.detected)
 	t.records = newRecords(l, p.log, t.living)
 	for {
 		had, ok := t.load(ctx)
 		if ok && t.rebuild(ctx, had) {
+			t.inventory.Start(ctx, &t.tasks)
+			t.mu.Lock()
 			t.routes()
+			t.mu.Unlock()
 			p.cfg.Views.Begin(t.eval.Epoch)
 			t.publish(true)
 			return t
@@ -120,6 +106,7 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 
 // had is what the store held when the term began.
 type had struct {
+	handles  map[string]uint32            // by instance ID
 	recorded map[string]Record            // :: instance → its last record
 	rows     map[string]registry.Instance // :: instance → its row
 	trips    []store.Document             // of guards that a person decides
@@ -132,7 +119,7 @@ func (t *term) load(ctx context.Context) (h had, ok bool) {
 		t.log.Warn("cannot read the recorded transitions", "error", err)
 		return h, false
 	}
-	h.recorded = map[string]Record{}
+	h.recorded, h.handles = map[string]Record{}, map[string]uint32{}
 	for _, d := range docs {
 		var x Record
 		if err := json.Unmarshal(d.Body, &x); err != nil {
@@ -161,14 +148,15 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 	if !ok {
 		return false
 	}
-	rows, states, from, last := t.standing(h, top == 1)
+	sources := t.p.cfg.Sources(t.lead)
+	rows, states, from, last := t.standing(h, sources)
 	kept, last := t.kept(ctx, from, last)
 	for _, n := range kept.Names {
-		t.handles[n.ID] = n.Handle
+		h.handles[n.ID] = n.Handle
 	}
 	seen := top
-	for _, h := range t.handles {
-		seen = max(seen, h+1)
+	for _, handle := range h.handles {
+		seen = max(seen, handle+1)
 	}
 	if seen > top {
 		if top = seen; t.commitHandles(ctx, top+handleBlock) != nil {
@@ -182,16 +170,13 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 	t.eval.Prober = t.probing.name
 	t.first = last + 1
 	t.ingest = evidence.New(last, watchFor)
+	t.inventory = t.newInventory(sources, h.handles)
 	for _, row := range rows {
 		t.contract(row.Service)
-		if row.Source == registry.Host && slices.Contains(t.lead.Leaving(row.Service), row.Slot) {
-			row.Terminating, t.leaving[row.ID] = true, last
-		}
-		t.reg.Put(row)
+		row = t.inventory.Restore(row, last)
 		t.know(row)
 		t.records.stage(row)
 	}
-	t.markUnconfirmed(rows)
 	evaluate.Rebuild(t.eval, rows, states, kept.Ticks)
 	t.restoreTrips(h.trips)
 	if at := t.eval.Now(); at < last { // the tail was lost: time went on without evidence
@@ -206,21 +191,20 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 
 // standing are the instances that were there, each with the state of its last
 // record, the tick from which there is something to fold, and the last tick
-// that a record speaks of. A store that no handle was ever reserved in was
-// written by a program that kept no rows: its records stand for them.
-func (t *term) standing(h had, rowless bool) (rows []registry.Instance, states map[uint32]*eligibility.State, from, last int64) {
+// that a record speaks of.
+func (t *term) standing(h had, sources []source.Source) (rows []registry.Instance, states map[uint32]*eligibility.State, from, last int64) {
 	states = map[uint32]*eligibility.State{}
 	from = math.MaxInt64
 	for id, x := range h.recorded {
-		t.handles[id] = x.Row.Handle
+		h.handles[id] = x.Row.Handle
 		last = max(last, x.Tick)
-		if _, has := h.rows[id]; !has && rowless && x.Rule != eligibility.Gone {
-			h.rows[id] = x.Row
-		}
 	}
 	for id, row := range h.rows {
-		t.handles[id] = row.Handle
-		if row.Gone || !t.belongs(row) {
+		h.handles[id] = row.Handle
+		deployed := slices.ContainsFunc(sources, func(s source.Source) bool {
+			return s.Name() == row.Source && s.Traits().Deployed
+		})
+		if row.Gone || deployed && (!t.lead.Knows(row.Service) || t.lead.Excluded(row.Scope)) {
 			t.records.unstage(id)
 			continue
 		}
@@ -231,12 +215,6 @@ func (t *term) standing(h had, rowless bool) (rows []registry.Instance, states m
 		}
 	}
 	return sorted(rows), states, min(from, last), last
-}
-
-// belongs reports whether there is still somebody for whose instance a row
-// speaks: its service, and its host.
-func (t *term) belongs(x registry.Instance) bool {
-	return x.Source != registry.Host || t.lead.Knows(x.Service) && !t.lead.Excluded(x.Host)
 }
 
 // kept reads the ticks after from. Ticks are numbered on from the last one

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"fmt"
 	"testing"
 
@@ -16,8 +15,8 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 	const instances, perBatch = 60_000, 20
 	st := memory.Open(memory.Options{})
 	defer st.Close()
-	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Hosts: &hosts{changed: make(chan struct{})}})
-	t := p.begin(context.Background(), &lead{store: st, number: 1})
+	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Sources: onlyHosts(&hosts{changed: make(chan struct{})})})
+	t := p.begin(b.Context(), &lead{store: st, number: 1})
 	p.set(t)
 	ids := make([]string, instances)
 	for i := range ids {

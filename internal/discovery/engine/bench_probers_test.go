@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"fmt"
 	"testing"
 
@@ -14,8 +13,8 @@ import (
 func BenchmarkProbers(b *testing.B) {
 	st := memory.Open(memory.Options{})
 	defer st.Close()
-	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Hosts: &hosts{changed: make(chan struct{})}})
-	t := p.begin(context.Background(), &lead{store: st, number: 1})
+	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Sources: onlyHosts(&hosts{changed: make(chan struct{})})})
+	t := p.begin(b.Context(), &lead{store: st, number: 1})
 	for i := range 90 {
 		t.probing.members[fmt.Sprint("p", i)] = &proberMember{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
 	}

@@ -77,7 +77,7 @@ func (t *term) inForce(name string) eligibility.Contract {
 	if !declared {
 		c = DefaultContract()
 	}
-	if t.external(name) { // nothing else is to be had of it
+	if t.inventory.OutcomesOnly(name) { // nothing else is to be had of it
 		c.Profile = eligibility.Profile{Outcomes: true}
 	}
 	return t.governing(name, t.lookable(c))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
@@ -91,7 +92,7 @@ func TestAServiceThatIsGoneIsForgottenAndHasNoAlarm(t *testing.T) {
 		l.lead.mu.Lock()
 		l.lead.deleted = true
 		l.lead.mu.Unlock()
-		time.Sleep((linger + 2*sweepEvery) * time.Second)
+		time.Sleep((inventory.LingerTicks + 2*sweepEvery) * time.Second)
 		synctest.Wait()
 		l.peek(func(x *term) {
 			if len(x.known)+len(x.fares)+len(x.alarms) > 0 {

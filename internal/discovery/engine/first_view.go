@@ -1,11 +1,6 @@
 package engine
 
-import (
-	"slices"
-	"time"
-
-	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-)
+import "time"
 
 // confirmTimeout is how long a new leader waits for hosts to confirm the instances in the store.
 // After that the stored instances are published, since an unreachable host may still run them.
@@ -26,24 +21,5 @@ func (t *term) deferFirstView(name string) bool {
 	if t.lead.Evicted(name) && len(t.reg.Of(name)) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
-	return slices.ContainsFunc(t.reg.Of(name), func(x registry.Instance) bool {
-		return t.unconfirmed[x.ID] && !x.Gone
-	})
-}
-
-// markUnconfirmed records the stored instances that their hosts have not reported in this term.
-func (t *term) markUnconfirmed(stored []registry.Instance) {
-	t.unconfirmed = map[string]bool{}
-	for _, x := range stored {
-		if x.Source == registry.Host {
-			t.unconfirmed[x.ID] = true
-		}
-	}
-	for _, h := range t.hostStates() {
-		for _, i := range h.Instances {
-			if x, _ := t.reg.Get(i.ID); x.Host == h.Name {
-				delete(t.unconfirmed, i.ID)
-			}
-		}
-	}
+	return t.inventory.Unconfirmed(name)
 }

@@ -57,7 +57,7 @@ func (r *rig) routed(views Publisher) (*Plane, *router, func()) {
 
 func (r *rig) run(l Lead, views Publisher) (*Plane, func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
-	p, done := New(Config{Store: r.store, Bucket: r.bucket, Hosts: r.hosts, Views: views}), make(chan struct{})
+	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views}), make(chan struct{})
 	go func() {
 		defer close(done)
 		p.Run(ctx, l)

@@ -270,23 +270,6 @@ func (r *rig) eraseAll(kinds ...string) {
 	}
 }
 
-func TestWhereNoRowsWereKeptTheRecordedTransitionsStandForThem(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		r.hosts.run(2)
-		first := r.begin()
-		time.Sleep(3 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting)
-		time.Sleep(3 * time.Second)
-		synctest.Wait()
-		first.stop()
-		r.eraseAll(KindInstance, KindHandles)
-		r.hosts.edit(func() { r.hosts.away = true })
-		second := r.begin()
-		defer second.stop()
-		r.expect(second, "i1 eligible serving, i2 ineligible says-unready")
-	})
-}
-
 func TestAHandleIsNeverUsedAgainThoughAllTracesOfItAreGone(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.hosts.run(3)

@@ -12,7 +12,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -38,13 +40,13 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 					c.checkAssignment()
 					c.checkHostCache()
 				}
-				c.run(leavingFor + relistEvery)
+				c.run(inventory.WithdrawTicks + source.ConfirmTicks)
 				c.checkAssignment()
 				c.checkHostCache()
 				got := c.rows()
 				c.leader.stop()
 				c.leader = r.begin()
-				c.run(linger + 2)
+				c.run(inventory.LingerTicks + 2)
 				if d := cmp.Diff(c.rows(), got); d != "" {
 					r.t.Errorf("registry (-rebuilt +incremental):\n%s", d)
 				}
@@ -170,17 +172,8 @@ func (c *churn) rows() (rows []registry.Instance) {
 
 func (c *churn) checkHostCache() {
 	c.leader.peek(func(t *term) {
-		for _, h := range c.hosts.States() {
-			got := t.cached(h)
-			if got == nil {
-				continue
-			}
-			if d := t.compareHost(h, t.reg.OnHost(h.Name)); len(d) > 0 {
-				c.t.Fatalf("cached host differs from the registry: %+v", d)
-			}
-			if d := cmp.Diff(t.newCachedHost(h).ready, got.ready); d != "" {
-				c.t.Fatalf("self-reports of %s (-rebuilt +cached):\n%s", h.Name, d)
-			}
+		if err := t.inventory.Verify(); err != nil {
+			c.t.Fatal(err)
 		}
 	})
 }

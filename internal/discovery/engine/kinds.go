@@ -9,6 +9,5 @@ const (
 	KindGovernance = "governance" // service name: its policy
 	KindGuard      = "guard"      // service name: trips of its guard that a person decides
 	KindInstance   = "instance"   // instance: its row in the registry
-	KindExternal   = "external"   // service name: endpoints of somebody else's
 	KindHandles    = "handles"    // "instances": the first handle that was never given away
 )

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -23,7 +25,7 @@ const ann = "spiffe://fairlead/operator/ann"
 func (l *leading) register(t *testing.T, n int) (ids []string) {
 	t.Helper()
 	for i := range n {
-		id, err := l.Register(context.Background(), Registration{Service: "m", Address: fmt.Sprintf("10.0.0.%d:80", i+1), Zone: "z", By: ann})
+		id, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: fmt.Sprintf("10.0.0.%d:80", i+1), Zone: "z", By: ann})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +63,7 @@ func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *test
 		defer l.stop()
 		time.Sleep(time.Second)
 		ids := l.register(t, 3)
-		if rows, _ := r.rows(); len(rows) != 3 || rows[0].By != ann { // acknowledged means on disk
+		if rows, _ := r.rows(); len(rows) != 3 || rows[0].Scope != ann { // acknowledged means on disk
 			t.Fatalf("the rows are %+v", rows)
 		}
 		l.renewing(t, ids, 2*time.Minute)
@@ -85,7 +87,7 @@ func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *test
 		if got := l.of("m"); got != "eligible serving, eligible serving, eligible serving" {
 			t.Errorf("renewed again: %s", got)
 		}
-		l.renewing(t, ids[:2], (LeaseFor+lapsed+20)*time.Second)
+		l.renewing(t, ids[:2], (lease.TTLTicks+lease.GraceTicks+20)*time.Second)
 		if got := l.of("m"); got != "eligible serving, eligible serving" {
 			t.Errorf("long after: %s", got)
 		}
@@ -106,7 +108,7 @@ func TestAfterAnInterruptionOfOursEachLeaseHasItsFullTermAnew(t *testing.T) {
 		time.Sleep(10 * time.Minute) // nobody could renew
 		second := r.begin()
 		defer second.stop()
-		time.Sleep((LeaseFor - 1) * time.Second)
+		time.Sleep((lease.TTLTicks - 1) * time.Second)
 		synctest.Wait()
 		if got := second.of("m"); strings.Contains(got, "ineligible") || got == "" {
 			t.Errorf("within their term: %s", got)
@@ -126,7 +128,7 @@ func TestManyLeasesThatEndTogetherAreHealthAndEmptyNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		ids := l.register(t, 10)
 		l.renewing(t, ids, time.Minute)
-		l.renewing(t, ids[:1], (LeaseFor+lapsed+60)*time.Second)
+		l.renewing(t, ids[:1], (lease.TTLTicks+lease.GraceTicks+60)*time.Second)
 		v := l.View("m")
 		if len(v.Endpoints) != 10 || !v.Marks[0].DegradedConfidence {
 			t.Errorf("%d of 10 are served; marks %+v", len(v.Endpoints), v.Marks)
@@ -193,7 +195,7 @@ func TestALeaseIsRenewedByWhomRegisteredItOnly(t *testing.T) {
 func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.hosts.run(1)
-		r.declareExternal("pay", ExternalEndpoint{ID: "e1", Address: "pay.example:443"})
+		r.declareExternal("pay", static.Endpoint{ID: "e1", Address: "pay.example:443"})
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
@@ -202,26 +204,26 @@ func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 			{"m", "127.0.0.1:1", "source host"}, // the address of an instance of it
 			{"pay", "10.0.0.1:80", "source external"},
 		} {
-			_, err := l.Register(context.Background(), Registration{Service: c.service, Address: c.address, By: ann})
+			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, By: ann})
 			if errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), c.source) {
 				t.Errorf("%s at %s: %v", c.service, c.address, err)
 			}
 		}
 		l.register(t, 1)
-		if _, err := l.Register(context.Background(), Registration{Service: "m", Address: "10.0.0.1:80", By: ann}); errcode.CodeOf(err) != errcode.Exists {
+		if _, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "10.0.0.1:80", By: ann}); errcode.CodeOf(err) != errcode.Exists {
 			t.Errorf("the same address twice: %v", err)
 		}
 	})
 }
 
-func (r *rig) declareExternal(name string, endpoints ...ExternalEndpoint) {
+func (r *rig) declareExternal(name string, endpoints ...static.Endpoint) {
 	r.t.Helper()
-	body, err := json.Marshal(External{Service: name, Endpoints: endpoints})
+	body, err := json.Marshal(static.Service{Service: name, Endpoints: endpoints})
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: KindExternal, Name: name}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: static.Kind, Name: name}, Any: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("external", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -229,7 +231,7 @@ func (r *rig) declareExternal(name string, endpoints ...ExternalEndpoint) {
 
 func TestAThirdPartysEndpointsAreServedWithHealthUnknownAndLeaveByOutcomesAlone(t *testing.T) {
 	inRegion(t, func(r *rig) {
-		r.declareExternal("pay", ExternalEndpoint{ID: "e1", Address: "a.example:443"}, ExternalEndpoint{ID: "e2", Address: "b.example:443"}, ExternalEndpoint{ID: "e3", Address: "https://c.example/"})
+		r.declareExternal("pay", static.Endpoint{ID: "e1", Address: "a.example:443"}, static.Endpoint{ID: "e2", Address: "b.example:443"}, static.Endpoint{ID: "e3", Address: "https://c.example/"})
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(10 * time.Minute) // nobody calls: no traffic is no silence
@@ -253,7 +255,7 @@ func TestAThirdPartysEndpointsAreServedWithHealthUnknownAndLeaveByOutcomesAlone(
 		if got := l.of("pay"); got != "ineligible failing-callers, eligible serving, eligible serving" {
 			t.Errorf("under calls they are %s", got)
 		}
-		r.declareExternal("pay", ExternalEndpoint{ID: "e2", Address: "b.example:443"})
+		r.declareExternal("pay", static.Endpoint{ID: "e2", Address: "b.example:443"})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		if got := l.of("pay"); got != "eligible serving" {
@@ -287,7 +289,7 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)
-		renew(ids[2:], LeaseFor+5)
+		renew(ids[2:], lease.TTLTicks+5)
 		if got := l.of("m"); got != "ineligible lease-ended, ineligible lease-ended, eligible serving" {
 			t.Fatalf("they are %s", got)
 		}

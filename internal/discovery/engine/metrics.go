@@ -13,8 +13,7 @@ type collector struct {
 	p                                                                                           *Plane
 	instances, misfits, discarded, suspects, sealed, dropped, late, lost, sheds, waits, crowded *prometheus.Desc
 
-	blocked       *prometheus.Desc
-	leasesRemoved *prometheus.Desc
+	blocked *prometheus.Desc
 }
 
 func newCollector(p *Plane) *collector {
@@ -35,9 +34,6 @@ func newCollector(p *Plane) *collector {
 		sheds:     desc("shed_episodes_total", "How often additions and planned removals began to wait longer than they should, since this control leads."),
 		waits:     desc("rest_oldest_seconds", "How long the oldest change that takes no traffic from trouble waits to be published."),
 		lost:      desc("lost_transitions_total", "Transitions that were never recorded because the store did not answer."),
-
-		leasesRemoved: desc("refused_leases_removed_total",
-			"Expired leases removed because their ports refused connections."),
 	}
 }
 
@@ -46,7 +42,6 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{c.instances, c.blocked, c.misfits, c.discarded, c.suspects, c.sealed, c.dropped, c.late, c.lost, c.sheds, c.waits, c.crowded} {
 		ch <- d
 	}
-	ch <- c.leasesRemoved
 }
 
 // Collect is part of prometheus.Collector.
@@ -72,7 +67,6 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(c.misfits, prometheus.GaugeValue, 1, name, m.Class)
 		}
 	}
-	counter(c.leasesRemoved, t.leasesRemoved)
 	sealed, sheds, oldest := t.sealed, t.tempo.Episodes(), t.rest.Oldest(time.Since(t.began))
 	t.mu.Unlock()
 	for reason, n := range t.ingest.Discarded() {

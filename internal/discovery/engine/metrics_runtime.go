@@ -68,5 +68,5 @@ func (c *runtimeCollector) Collect(ch chan<- prometheus.Metric) {
 		gauge(c.changes, float64(changes), name)
 		gauge(c.quarantined, float64(quarantined), name)
 	}
-	ch <- prometheus.MustNewConstMetric(c.held, prometheus.CounterValue, float64(t.heldDrops))
+	ch <- prometheus.MustNewConstMetric(c.held, prometheus.CounterValue, float64(t.inventory.HeldTotal()))
 }

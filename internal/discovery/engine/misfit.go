@@ -1,6 +1,12 @@
 package engine
 
-import "github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
 
 // lately is for how many ticks evidence that a profile does not name is spoken of:
 // clean running is told once in ten.
@@ -30,7 +36,7 @@ const uncalled = "outcomes: nobody calls the service, or who does reports nothin
 
 // profile is what a service's contract declares that its runtime can supply.
 func (t *term) profile(name string) eligibility.Profile {
-	if t.external(name) {
+	if t.inventory.OutcomesOnly(name) {
 		return eligibility.Profile{Outcomes: true}
 	}
 	if c, declared := t.contracts[name]; declared {
@@ -81,4 +87,33 @@ func (t *term) findings(name string) (lines []string) {
 		lines = append(lines, uncalled)
 	}
 	return lines
+}
+
+// said is what a service's instances say of their dependencies, for people:
+// :: instance → lines.
+func (t *term) said(name string) map[string][]string {
+	out := map[string][]string{}
+	declared := map[string]eligibility.Dependency{} // :: name → as the contract has it
+	for _, d := range t.inForce(name).Dependencies {
+		declared[d.Name] = d
+	}
+	for _, x := range t.reg.Of(name) {
+		r := t.inventory.Readiness(x.ID)
+		if d := r.Detail; d != "" && r.State == workload.InstanceStarting {
+			out[x.ID] = append(out[x.ID], "self: its host says: "+d)
+		}
+		for _, d := range r.SelfReport.Dependencies {
+			line := fmt.Sprintf("self: %s degraded by %d.%d%%", d.Name, d.Degraded/10, d.Degraded%10)
+			if d.Detail != "" {
+				line += fmt.Sprintf(" (%s)", d.Detail)
+			}
+			if c, is := declared[d.Name]; is {
+				line += fmt.Sprintf("; authority %s", cmp.Or(c.Authority, eligibility.Weight))
+			} else {
+				line += "; not declared in the contract, so it counts for nothing"
+			}
+			out[x.ID] = append(out[x.ID], line)
+		}
+	}
+	return out
 }

@@ -21,25 +21,15 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-// Hosts tells what runs, by the word of those who run it.
-type Hosts interface {
-	// States returns every host seen since the leader started, with its instances. The result must
-	// not be modified afterwards. Returning the same Instances slice for an unchanged host saves
-	// comparing its elements.
-	States() []workload.HostState
-	// Changed is closed at the next change of States.
-	Changed() <-chan struct{}
-}
 
 // Lead is a term of leading. Its methods may be called by several at once.
 type Lead interface {
@@ -108,16 +98,14 @@ func (nobody) MayPick(string, []string) routing.Pickers   { return routing.Picke
 func (nobody) Missed() map[string]string                  { return nil }
 func (nobody) End()                                       {}
 
-// Config of a Plane. Store, Bucket and Hosts are required.
+// Config of a Plane. Store, Bucket and Sources are required.
 type Config struct {
 	Store  store.Store
 	Bucket bucket.Bucket
-	Hosts  Hosts
+	// Sources returns the sources of instances for a leadership term.
+	Sources func(Lead) []source.Source
 	// Views takes what is published; nil means that nobody follows.
 	Views Publisher
-	// CheckPort opens and closes a TCP connection to the address of an expired lease. If it is
-	// nil, expired leases are removed only by age.
-	CheckPort func(ctx context.Context, address string) error
 	// Now numbers the first tick of an installation, and dates what people
 	// read; nil means time.Now. Nothing else is decided by it.
 	Now func() time.Time
@@ -171,14 +159,12 @@ func (p *Plane) Run(ctx context.Context, l Lead) {
 	}
 	p.set(t)
 	defer p.set(nil)
-	var beside sync.WaitGroup
-	defer beside.Wait()
-	beside.Go(func() { t.records.run(ctx) })
-	beside.Go(func() { t.keep(ctx) })
-	beside.Go(func() { t.assigning(ctx) })
-	beside.Go(func() { t.checkExpiredLeases(ctx) })
+	defer t.tasks.Wait()
+	t.tasks.Go(func() { t.records.run(ctx) })
+	t.tasks.Go(func() { t.keep(ctx) })
+	t.tasks.Go(func() { t.assigning(ctx) })
 	defer t.endProbers()
-	beside.Go(func() { t.outbox(ctx) })
+	t.tasks.Go(func() { t.outbox(ctx) })
 	defer p.cfg.Views.End()
 	t.run(ctx)
 }
@@ -195,7 +181,7 @@ const (
 func (t *term) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	changed, rerouted := t.p.cfg.Hosts.Changed(), t.lead.RoutesChanged()
+	rerouted := t.lead.RoutesChanged()
 	var gathered <-chan time.Time // nil: nothing happened
 	var looked time.Time          // when what happened between two seconds was published last
 	gather := func() {
@@ -209,9 +195,6 @@ func (t *term) run(ctx context.Context) {
 			return
 		case <-tick.C:
 			t.second(ctx)
-		case <-changed:
-			changed = t.p.cfg.Hosts.Changed()
-			gather()
 		case <-rerouted:
 			rerouted = t.lead.RoutesChanged()
 			gathered = time.After(routeWindow - min(routeWindow, time.Since(looked)))

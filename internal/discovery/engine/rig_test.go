@@ -20,6 +20,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -37,7 +41,7 @@ type rig struct {
 	hosts  *hosts
 	epoch  uint64
 
-	hostsAre     Hosts                // instead of the one host; nil is that
+	hostsAre     host.Lister          // instead of the one host; nil is that
 	logger       *slog.Logger         // of the planes; nil discards
 	gathered     *prometheus.Registry // of the plane that began last
 	replacements int
@@ -62,6 +66,7 @@ func inRegion(t *testing.T, f func(r *rig)) {
 // leading is one term.
 type leading struct {
 	*Plane
+	*lease.Source
 	lead *lead
 	end  context.CancelFunc
 	done chan struct{}
@@ -80,18 +85,24 @@ func (r *rig) begin() *leading {
 	}
 	ctx, end := context.WithCancel(r.t.Context())
 	r.gathered = prometheus.NewRegistry()
+	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.gathered})
+	hosts := host.Source{Hosts: r.source()}
+	sources := func(l Lead) []source.Source {
+		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.Sequence}}
+	}
 	l := &leading{
-		Plane: New(Config{Store: r.store, Bucket: r.bucket, Hosts: r.source(), Logger: r.logger, Metrics: r.gathered, Views: r.views, Now: r.now, CheckPort: r.checkPort}),
-		lead:  &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving, retired: r.retired}, end: end, done: make(chan struct{}),
+		Plane:  New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.gathered, Views: r.views, Now: r.now}),
+		Source: leases,
+		lead:   &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving, retired: r.retired}, end: end, done: make(chan struct{}),
 	}
 	go func() {
 		defer close(l.done)
-		l.Run(ctx, l.lead)
+		l.Plane.Run(ctx, l.lead)
 	}()
 	return l
 }
 
-func (r *rig) source() Hosts {
+func (r *rig) source() host.Lister {
 	if r.hostsAre != nil {
 		return r.hostsAre
 	}
@@ -403,4 +414,8 @@ func (b *blobs) List(_ context.Context, prefix string) (all []bucket.Info, err e
 
 func (b *blobs) Delete(_ context.Context, name string) error {
 	return b.use(func() error { delete(b.held, name); return nil })
+}
+
+func onlyHosts(h host.Lister) func(Lead) []source.Source {
+	return func(Lead) []source.Source { return []source.Source{host.Source{Hosts: h}} }
 }

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -49,7 +50,7 @@ func TestAnInstanceThatItsHostStandsByNotListingGoesAfterTenSeconds(t *testing.T
 		defer l.stop()
 		time.Sleep(3500 * time.Millisecond)
 		r.hosts.edit(func() { r.hosts.all, r.hosts.answers = nil, 1 })
-		time.Sleep((relistEvery - 1) * time.Second)
+		time.Sleep((source.ConfirmTicks - 1) * time.Second)
 		synctest.Wait()
 		if !strings.Contains(l.verdicts(), "i1 eligible") {
 			t.Fatalf("after less than that: %q", l.verdicts())

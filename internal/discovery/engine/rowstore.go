@@ -33,7 +33,7 @@ func (w rowWrite) write(id string) store.Write {
 
 // lasting is the row without what its authority says anew at each listing.
 func lasting(x registry.Instance) registry.Instance {
-	x.Listening, x.Missing = false, 0
+	x.Listening, x.Expired, x.Missing = false, false, 0
 	return x
 }
 

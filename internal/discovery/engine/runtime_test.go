@@ -10,6 +10,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -62,11 +65,11 @@ a i9 unregistered: live -`)
 		time.Sleep(time.Second)
 		expect("host a: 1 listed, 3 registered, answers true\na i4 held: - registered\na i9 held: - registered")
 		l.peek(func(x *term) {
-			if x.heldDrops != 2 {
-				t.Errorf("%d held drops are counted, want 2", x.heldDrops)
+			if x.inventory.HeldTotal() != 2 {
+				t.Errorf("%d held drops are counted, want 2", x.inventory.HeldTotal())
 			}
 		})
-		r.hosts.edit(func() { r.hosts.silent = lagging })
+		r.hosts.edit(func() { r.hosts.silent = inventory.DefaultMaxLag })
 		if got := l.differences(); !strings.HasPrefix(got, "host a: 1 listed, 3 registered, answers false") {
 			t.Errorf("a silent host is shown as\n%s", got)
 		}
@@ -161,15 +164,15 @@ func TestLagDifferencesAndFlapsAreMetrics(t *testing.T) {
 func TestLeasesAreComparedWithTheirRenewalsAndDeclarationsWithTheirRows(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.hosts.edit(func() { r.hosts.away = true })
-		r.declareExternal("pay", ExternalEndpoint{ID: "e1", Address: "a.example:443"}, ExternalEndpoint{ID: "e2", Address: "b.example:443"})
+		r.declareExternal("pay", static.Endpoint{ID: "e1", Address: "a.example:443"}, static.Endpoint{ID: "e2", Address: "b.example:443"})
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(2500 * time.Millisecond) // no tick is at one instant with what follows
-		one, err := l.Register(t.Context(), Registration{Service: "lamp", Address: "10.0.0.1:80", By: "caller/x"})
+		one, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.1:80", By: "caller/x"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		two, err := l.Register(t.Context(), Registration{Service: "lamp", Address: "10.0.0.2:80", By: "caller/x"})
+		two, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.2:80", By: "caller/x"})
 		if err != nil {
 			t.Fatal(err)
 		}

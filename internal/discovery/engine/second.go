@@ -24,12 +24,12 @@ func (t *term) second(ctx context.Context) {
 	began := time.Now()
 	// 1. What people declared, and what is published.
 	t.readContracts(ctx)
-	t.readExternals(ctx)
+	t.inventory.Refresh(true)
 	t.mu.Lock()
 	t.routes()
 	// 2. What is there, and what is said of it; then the second is over.
-	t.hosts()
-	t.leases()
+	t.inventory.Tick()
+	t.dropped()
 	t.unrouted()
 	t.attendance()
 	t.suspicion()
@@ -94,7 +94,7 @@ func (t *term) routes() {
 		}
 		t.routed[r.Service], t.turning[r.Service] = r, true
 		t.eval.SetRoute(r)
-		t.applyRevocations(r)
+		t.inventory.ApplyRoute(r)
 	}
 	maps.DeleteFunc(t.routed, func(name string, _ routetable.Route) bool { return !routed[name] })
 	t.forgetServices()
@@ -150,6 +150,7 @@ func (t *term) record(x evaluate.Transition, at time.Time) []Record {
 // word of who ran them, which no evidence says more about, instances whose
 // port is closed, and routes that are others.
 func (t *term) between(ctx context.Context) {
+	t.inventory.Refresh(false)
 	t.mu.Lock()
 	t.routes()
 	left := append(t.takeEnded(), t.takeRefused()...)

@@ -369,7 +369,7 @@ func (e *Evaluator) judge(h uint32, x *instance, ev eligibility.Evidence, out []
 }
 
 func (x *instance) facts() eligibility.Facts {
-	return eligibility.Facts{Terminating: x.row.Terminating, Gone: x.row.Gone, LeaseEnded: x.row.Missing > 0 && x.row.Source == registry.Lease, HeldOut: x.held}
+	return eligibility.Facts{Terminating: x.row.Terminating, Gone: x.row.Gone, LeaseEnded: x.row.Expired, HeldOut: x.held}
 }
 
 // Touched are the services whose views may have changed since they were taken

@@ -2,6 +2,7 @@ package registry
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -13,7 +14,7 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 		r := New(0)
 		for range 20 {
 			r.Put(Instance{
-				ID: name.Draw(t, "id"), Service: name.Draw(t, "service"), Host: name.Draw(t, "host"),
+				ID: name.Draw(t, "id"), Service: name.Draw(t, "service"), Scope: name.Draw(t, "host"),
 				Source: rapid.SampledFrom([]Source{Host, Lease}).Draw(t, "source"),
 				Gone:   rapid.Bool().Draw(t, "gone"),
 			})
@@ -27,8 +28,8 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 		}
 		query := func(r *Registry) []any {
 			return []any{
-				r.Gone(), r.Hosts(), r.Services(), r.ServicesFrom(Lease),
-				r.Of("a"), r.OnHost("a"), r.Only("a", Lease),
+				r.Gone(), slices.Sorted(r.Scopes(Host)), r.Services(), r.ServicesFrom(Lease),
+				r.Of("a"), r.InScope(Host, "a"), r.Only("a", Lease),
 			}
 		}
 		if got, want := query(r), query(rebuilt); !reflect.DeepEqual(got, want) {

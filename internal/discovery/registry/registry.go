@@ -11,6 +11,7 @@
 package registry
 
 import (
+	"iter"
 	"maps"
 	"slices"
 )
@@ -36,8 +37,10 @@ type Instance struct {
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
-	// By is who registered it, where it holds a lease.
-	By string `json:"by,omitempty"`
+	// Scope is the part of its source that reports it, such as a host or a registering identity.
+	Scope string `json:"scope,omitempty"`
+	// Expired means that it was not renewed in time.
+	Expired bool `json:"expired,omitempty"`
 	// Listening says that its authority sees it serve; Terminating that it
 	// was asked to stop.
 	Listening   bool `json:"listening,omitempty"`
@@ -58,7 +61,7 @@ type Registry struct {
 	handles  map[uint32]*Instance
 	gone     map[string]*Instance // instances with Gone set, by ID
 	services index
-	hosts    index            // instances of source Host, by host
+	scopes   map[Source]index // by source, then by scope
 	sources  map[Source]index // by source, then by service
 	next     uint32
 }
@@ -67,7 +70,7 @@ type Registry struct {
 func New(last uint32) *Registry {
 	return &Registry{
 		rows: map[string]*Instance{}, handles: map[uint32]*Instance{}, gone: map[string]*Instance{},
-		services: index{}, hosts: index{}, sources: map[Source]index{},
+		services: index{}, scopes: map[Source]index{}, sources: map[Source]index{},
 		next: last + 1,
 	}
 }
@@ -100,14 +103,19 @@ func (r *Registry) ByHandle(h uint32) (Instance, bool) {
 // Of are a service's rows, by identity.
 func (r *Registry) Of(service string) []Instance { return sortedCopy(r.services[service]) }
 
-// OnHost returns the instances that a host reported, sorted by ID.
-func (r *Registry) OnHost(host string) []Instance { return sortedCopy(r.hosts[host]) }
+// InScope returns the instances of one scope of a source, sorted by ID.
+func (r *Registry) InScope(source Source, scope string) []Instance {
+	return sortedCopy(r.scopes[source][scope])
+}
+
+// All iterates over the instances, which must not be modified.
+func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.rows) }
 
 // Gone returns the instances that have ended but are not removed yet, sorted by ID.
 func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
 
-// Hosts returns the names of the hosts that have instances, sorted.
-func (r *Registry) Hosts() []string { return slices.Sorted(maps.Keys(r.hosts)) }
+// Scopes iterates over the scopes of a source that have instances.
+func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.scopes[source]) }
 
 // Only reports whether a service has instances and all of them come from the source.
 func (r *Registry) Only(service string, source Source) bool {
@@ -115,13 +123,9 @@ func (r *Registry) Only(service string, source Source) bool {
 	return n > 0 && n == len(r.services[service])
 }
 
-// ServicesFrom returns the names of the services with an instance from any of the sources, sorted.
-func (r *Registry) ServicesFrom(sources ...Source) (names []string) {
-	for _, source := range sources {
-		names = slices.AppendSeq(names, maps.Keys(r.sources[source]))
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
+// ServicesFrom returns the names of the services with an instance from the source, sorted.
+func (r *Registry) ServicesFrom(source Source) []string {
+	return slices.Sorted(maps.Keys(r.sources[source]))
 }
 
 // Services names every service that has rows, sorted.
@@ -158,12 +162,10 @@ func (r *Registry) insert(x Instance) {
 	r.rows[x.ID], r.handles[x.Handle] = &x, &x
 	r.services.add(x.Service, &x)
 	if r.sources[x.Source] == nil {
-		r.sources[x.Source] = index{}
+		r.sources[x.Source], r.scopes[x.Source] = index{}, index{}
 	}
 	r.sources[x.Source].add(x.Service, &x)
-	if x.Source == Host {
-		r.hosts.add(x.Host, &x)
-	}
+	r.scopes[x.Source].add(x.Scope, &x)
 	if x.Gone {
 		r.gone[x.ID] = &x
 	}
@@ -180,5 +182,5 @@ func (r *Registry) Remove(id string) {
 	delete(r.gone, id)
 	r.services.remove(x.Service, id)
 	r.sources[x.Source].remove(x.Service, id)
-	r.hosts.remove(x.Host, id)
+	r.scopes[x.Source].remove(x.Scope, id)
 }

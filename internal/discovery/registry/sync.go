@@ -6,8 +6,7 @@ import "slices"
 // host about its processes, a lease service about its leases.
 type Listing struct {
 	Source Source
-	// Host narrows the answer to one host's instances; empty is all of the source's.
-	Host string
+	Scope  string
 	// Again says that it is an answer that was taken before: what it lacks is
 	// missing from no more answers than then.
 	Again bool
@@ -36,7 +35,7 @@ func (r *Registry) Sync(l Listing, explained func(Instance) bool) Synced {
 	var out Synced
 	listed := make(map[string]bool, len(l.Rows))
 	for _, x := range l.Rows {
-		x.Source, listed[x.ID] = l.Source, true
+		x.Source, x.Scope, listed[x.ID] = l.Source, l.Scope, true
 		if row, changed := r.Put(x); changed {
 			out.Changed = append(out.Changed, row)
 		}
@@ -61,16 +60,10 @@ func (r *Registry) Sync(l Listing, explained func(Instance) bool) Synced {
 
 // covered returns the running instances that the listing is expected to contain, by service.
 func (r *Registry) covered(l Listing) map[string][]*Instance {
-	groups := r.sources[l.Source]
-	if l.Host != "" {
-		groups = index{l.Host: r.hosts[l.Host]}
-	}
 	out := map[string][]*Instance{}
-	for _, group := range groups {
-		for _, x := range group {
-			if !x.Gone {
-				out[x.Service] = append(out[x.Service], x)
-			}
+	for _, x := range r.scopes[l.Source][l.Scope] {
+		if !x.Gone {
+			out[x.Service] = append(out[x.Service], x)
 		}
 	}
 	return out

@@ -12,6 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -88,7 +89,7 @@ func (a *API) SetContract(ctx context.Context, req *connect.Request[fairleadv1.S
 
 // fits refuses a contract that demands a signal which the service cannot supply.
 func (a *API) fits(ctx context.Context, name string, said bool, c *eligibility.Contract) error {
-	_, _, external, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
+	_, _, external, err := get[static.Service](ctx, a.Store, static.Kind, name)
 	if err != nil || !external {
 		return err
 	}

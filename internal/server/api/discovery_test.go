@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -31,8 +32,8 @@ type believed struct {
 	misfits   []engine.Misfit
 	guards    []engine.GuardState
 	probers   []engine.ProberState
-	sources   []engine.SourceState
-	differ    []engine.Difference
+	sources   []inventory.SourceState
+	differ    []inventory.Difference
 	decided   engine.GuardDecision
 }
 
@@ -51,7 +52,7 @@ func (b *believed) Decide(_ context.Context, _ string, d engine.GuardDecision) (
 	return b.guards, nil
 }
 
-func (b *believed) Runtime() ([]engine.SourceState, []engine.Difference, bool) {
+func (b *believed) Runtime() ([]inventory.SourceState, []inventory.Difference, bool) {
 	return b.sources, b.differ, b.observing
 }
 
@@ -231,10 +232,10 @@ func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T)
 	eachStore(t, func(t *testing.T, w *world) {
 		b := &believed{
 			observing: true,
-			sources: []engine.SourceState{
+			sources: []inventory.SourceState{
 				{Source: registry.Host, Name: "h1", Listed: 3, Registered: 4, Heard: true, Lag: 2 * time.Second}, {Source: registry.Host, Name: "h2", Registered: 1},
 			},
-			differ: []engine.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", What: engine.Missing, Authority: "-", Registry: "registered"}},
+			differ: []inventory.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", What: inventory.Missing, Authority: "-", Registry: "registered"}},
 		}
 		client := w.seeing(b)
 		r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))

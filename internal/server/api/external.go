@@ -12,7 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -38,8 +38,8 @@ func (a *API) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.S
 	if n := len(req.Msg.GetEndpoints()); n > mostEndpoints {
 		return nil, errcode.New(errcode.Invalid, "", "%d endpoints are too many: at most %d", n, mostEndpoints)
 	}
-	key := store.Key{Kind: engine.KindExternal, Name: name}
-	was, version, found, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
+	key := store.Key{Kind: static.Kind, Name: name}
+	was, version, found, err := get[static.Service](ctx, a.Store, static.Kind, name)
 	if err != nil {
 		return nil, err
 	}
@@ -48,13 +48,13 @@ func (a *API) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.S
 			return nil, err
 		}
 	}
-	next := engine.External{Service: name}
+	next := static.Service{Service: name}
 	for _, e := range req.Msg.GetEndpoints() {
 		if err := checkEndpoint(e.GetAddress()); err != nil {
 			return nil, err
 		}
-		x := engine.ExternalEndpoint{Address: e.GetAddress(), Zone: e.GetZone()}
-		same := func(y engine.ExternalEndpoint) bool { return x.Address == y.Address && x.Zone == y.Zone }
+		x := static.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()}
+		same := func(y static.Endpoint) bool { return x.Address == y.Address && x.Zone == y.Zone }
 		if slices.ContainsFunc(next.Endpoints, same) {
 			continue
 		}
@@ -83,7 +83,7 @@ func (a *API) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.S
 
 // ListExternals returns what is declared, by name.
 func (a *API) ListExternals(ctx context.Context, _ *connect.Request[fairleadv1.ListExternalsRequest]) (*connect.Response[fairleadv1.ListExternalsResponse], error) {
-	all, _, err := list[engine.External](ctx, a.Store, engine.KindExternal, nil)
+	all, _, err := list[static.Service](ctx, a.Store, static.Kind, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func (a *API) ListExternals(ctx context.Context, _ *connect.Request[fairleadv1.L
 	return connect.NewResponse(out), nil
 }
 
-func externalTo(x engine.External) *fairleadv1.External {
+func externalTo(x static.Service) *fairleadv1.External {
 	out := &fairleadv1.External{Service: x.Service}
 	for _, e := range x.Endpoints {
 		out.Endpoints = append(out.Endpoints, &fairleadv1.ExternalEndpoint{Address: e.Address, Zone: e.Zone, Id: e.ID})

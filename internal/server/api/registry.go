@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -31,8 +31,8 @@ import (
 
 // Registry takes in what nothing else watches; *discovery.Plane is one.
 type Registry interface {
-	Admits(engine.Registration) error
-	Register(ctx context.Context, r engine.Registration) (instance string, err error)
+	Admits(lease.Registration) error
+	Register(ctx context.Context, r lease.Registration) (instance string, err error)
 	Renew(by, instance string, w workload.Word) error
 	Deregister(by, instance string) error
 }
@@ -52,7 +52,7 @@ type challenges struct {
 }
 
 type challenge struct {
-	of      engine.Registration
+	of      lease.Registration
 	content string
 	since   time.Time
 }
@@ -65,7 +65,7 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 	}
 	m := req.Msg
 	who := identity.PeerFromContext(ctx).ID
-	r := engine.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), By: who.String(), Of: ownService(who)}
+	r := lease.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), By: who.String(), Of: ownService(who)}
 	if err := naming.CheckServiceName(r.Service); err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (a *API) Register(ctx context.Context, req *connect.Request[fairleadv1.Regi
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(engine.Term())}), nil
+	return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
 }
 
 // ownService is the only one that an identity may register instances of; empty
@@ -110,7 +110,7 @@ func ownService(id identity.ID) string {
 
 // challenge opens one. The content cannot be told from the path, so that an
 // address which shows what it is asked for proves nothing by that.
-func (a *API) challenge(r engine.Registration) (*connect.Response[fairleadv1.RegisterResponse], error) {
+func (a *API) challenge(r lease.Registration) (*connect.Response[fairleadv1.RegisterResponse], error) {
 	random := make([]byte, 32)
 	if _, err := io.ReadFull(a.Rand, random); err != nil {
 		return nil, fmt.Errorf("cannot make a challenge: %w", err)
@@ -143,7 +143,7 @@ func (c *challenges) giveWay() {
 }
 
 // shown takes the challenge: it is asked for once.
-func (a *API) shown(token string, r engine.Registration) (challenge, error) {
+func (a *API) shown(token string, r lease.Registration) (challenge, error) {
 	a.challenges.mu.Lock()
 	defer a.challenges.mu.Unlock()
 	c, open := a.challenges.open[token]
@@ -225,7 +225,7 @@ func (a *API) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.Re
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(engine.Term())}), nil
+	return connect.NewResponse(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}), nil
 }
 
 // Deregister ends a lease by plan.

@@ -17,16 +17,18 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // leases notes what is registered.
-type leases struct{ entered []engine.Registration }
+type leases struct{ entered []lease.Registration }
 
-func (l *leases) Admits(engine.Registration) error { return nil }
-func (l *leases) Register(_ context.Context, r engine.Registration) (string, error) {
+func (l *leases) Admits(lease.Registration) error { return nil }
+func (l *leases) Register(_ context.Context, r lease.Registration) (string, error) {
 	l.entered = append(l.entered, r)
 	return "i1", nil
 }
@@ -91,7 +93,7 @@ func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
 			t.Fatalf("%v is registered unproved", l.entered)
 		}
 		got, err := ask("m", address, m.GetChallenge())
-		if err != nil || got.GetInstance() != "i1" || got.GetLease().AsDuration() != engine.Term() {
+		if err != nil || got.GetInstance() != "i1" || got.GetLease().AsDuration() != lease.TTL {
 			t.Fatalf("the registration is answered by %v, %v", got, err)
 		}
 		if r := l.entered[0]; r.Service != "m" || r.Address != address || r.Zone != "z" || !strings.HasSuffix(r.By, "/operator/ann") {
@@ -158,7 +160,7 @@ func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
 
 func TestAContractThatDemandsWhatAThirdPartyCannotSupplyIsRefused(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.put(engine.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "a.example:443"}}})
+		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
 		w.api.Discovery = one{}
 		set := func(c *fairleadv1.HealthContract) error {
 			_, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
@@ -222,7 +224,7 @@ func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *test
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(engine.KindInstance, "i1", leased("i1", "batch"))
 		w.put(engine.KindInstance, "i2", leased("i2", "batch"))
-		w.put(engine.KindExternal, "pay", engine.External{Service: "pay", Endpoints: []engine.ExternalEndpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
+		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
 		r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
 		if err != nil {
 			t.Fatal(err)
@@ -290,7 +292,7 @@ func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
 			t.Errorf("loopback on a networked control: challenged = %v, %v", challenged, err)
 		}
 		var dialErr *net.OpError
-		byName := engine.Registration{Address: strings.Replace(address, "127.0.0.1", "localhost", 1)}
+		byName := lease.Registration{Address: strings.Replace(address, "127.0.0.1", "localhost", 1)}
 		if err := w.api.fetch(ctx, caller, "token", challenge{of: byName}); !errors.As(err, &dialErr) {
 			t.Errorf("a name that resolves to loopback was dialled: %v", err)
 		}

@@ -12,12 +12,13 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 )
 
 // Runtime tells what the authorities on instances say beside the registry;
 // *discovery.Plane is one.
 type Runtime interface {
-	Runtime() (sources []engine.SourceState, differences []engine.Difference, observing bool)
+	Runtime() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
 	// Try folds a proposed contract over what is retained of a service's evidence.
 	Try(ctx context.Context, service string, c eligibility.Contract, since time.Duration) (engine.Trial, error)
 }

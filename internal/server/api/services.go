@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
@@ -78,7 +79,7 @@ func (a *API) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.Li
 // notDeployed are the services whose instances are registered by lease, or
 // declared as a third party's.
 func (a *API) notDeployed(ctx context.Context) (out []*fairleadv1.ServiceSummary, err error) {
-	declared, _, err := list[engine.External](ctx, a.Store, engine.KindExternal, nil)
+	declared, _, err := list[static.Service](ctx, a.Store, static.Kind, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -17,7 +18,7 @@ func (a *API) unwatched(ctx context.Context, c *change) error {
 		return nil
 	}
 	name := c.next.Service
-	_, _, declared, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
+	_, _, declared, err := get[static.Service](ctx, a.Store, static.Kind, name)
 	if err != nil {
 		return err
 	}
@@ -25,7 +26,7 @@ func (a *API) unwatched(ctx context.Context, c *change) error {
 		return errcode.New(errcode.Invalid, "choose another name, or take the declaration back first: fairlead source static delete "+name,
 			"service %s is declared as somebody else's: source external is the authority on its endpoints", name)
 	}
-	c.checks = append(c.checks, store.Check{Key: store.Key{Kind: engine.KindExternal, Name: name}})
+	c.checks = append(c.checks, store.Check{Key: store.Key{Kind: static.Kind, Name: name}})
 	return a.unleased(ctx, name, "choose another name, or have them deregistered first; a lease that is not renewed is gone after a minute and a half")
 }
 
@@ -51,7 +52,7 @@ func (a *API) unleased(ctx context.Context, name, hint string) error {
 // else's: by the record, since a declaration that was just answered is in the
 // registry a second later.
 func (a *API) undeclared(ctx context.Context, name string) error {
-	_, _, declared, err := get[engine.External](ctx, a.Store, engine.KindExternal, name)
+	_, _, declared, err := get[static.Service](ctx, a.Store, static.Kind, name)
 	if err == nil && declared {
 		err = errcode.New(errcode.Invalid, "what a source watches is not registered by hand",
 			"service %s is declared as somebody else's: source external is the authority on it", name)

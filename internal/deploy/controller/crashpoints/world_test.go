@@ -18,6 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -145,7 +147,9 @@ func (w *world) start() {
 	beside := func(context.Context, controller.Lead) {}
 	if w.judged {
 		// What the plane reads is no point; what it writes goes by the controller.
-		plane := engine.New(engine.Config{Store: w.store, Bucket: nowhere{}, Hosts: hosts, Views: &publisher{c: w.callers}})
+		plane := engine.New(engine.Config{Store: w.store, Bucket: nowhere{}, Sources: func(engine.Lead) []source.Source {
+			return []source.Source{hostsource.Source{Hosts: hosts}}
+		}, Views: &publisher{c: w.callers}})
 		cfg.Callers, cfg.Verdicts, beside = asking{plane, w.callers}, believed{plane}, func(ctx context.Context, l controller.Lead) { plane.Run(ctx, l) }
 	}
 	cfg.Beside = func(ctx context.Context, l controller.Lead) {

@@ -1,0 +1,99 @@
+package engine
+
+import (
+	"context"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// newInventory connects the sources to the term.
+func (t *term) newInventory(sources []source.Source, handles map[string]uint32) *inventory.Inventory {
+	return inventory.New(inventory.Config{
+		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
+		Deployments: t.lead, Log: t.log, Contract: t.inForce, Wake: t.hurry,
+		Route: func(name string) routetable.Route { return t.routed[name] },
+		Persist: func(ctx context.Context, x registry.Instance) error {
+			return t.lead.Commit(ctx, []store.Write{rowWrite{row: lasting(x)}.write(x.ID)})
+		},
+		OnChange: t.enter, OnRemove: t.remove, OnUnready: t.detection.sample,
+	}, handles)
+}
+
+// enter passes a new or changed instance to the other components.
+func (t *term) enter(x registry.Instance) {
+	if !t.known[x.Service] {
+		t.contract(x.Service)
+	}
+	t.eval.Enter(x, nil)
+	t.know(x)
+	t.records.stage(x)
+}
+
+func (t *term) remove(x registry.Instance) {
+	t.records.unstage(x.ID)
+	t.eval.Leave(x.Handle)
+	t.ingest.Forget(x.Handle)
+	t.unfollow(x.ID)
+}
+
+func (t *term) knowAll(name string) {
+	for _, x := range t.reg.Of(name) {
+		t.know(x)
+		t.inventory.Invalidate(x) // self-reports depend on the contract
+	}
+}
+
+// takeEnded evaluates the instances that have exited since the last tick.
+func (t *term) takeEnded() (out []Record) {
+	at := t.p.cfg.Now().UTC()
+	for _, row := range t.inventory.Exited() {
+		if x, evaluated := t.eval.End(row); evaluated {
+			row, _ = t.reg.Put(row)
+			t.know(row)
+			t.records.stage(row)
+			out = append(out, t.record(x, at)...)
+		}
+	}
+	return out
+}
+
+// unrouted gives each service without a deployment a route to all its revisions.
+func (t *term) unrouted() {
+	for name, revisions := range t.inventory.Undeployed() {
+		if !slices.Equal(t.unroutedAs[name], revisions) {
+			t.unroutedAs[name] = revisions
+			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}
+			t.eval.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{split}})
+		}
+	}
+}
+
+// Runtime compares the sources with the registry. It returns false if this server is not the leader.
+func (p *Plane) Runtime() ([]inventory.SourceState, []inventory.Difference, bool) {
+	return p.compareSources(false)
+}
+
+func (p *Plane) compareSources(useCache bool) ([]inventory.SourceState, []inventory.Difference, bool) {
+	t := p.current()
+	if t == nil {
+		return nil, nil, false
+	}
+	t.inventory.Refresh(false)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	states, differences := t.inventory.Compare(useCache)
+	return states, differences, true
+}
+
+// living says whether the instance is known.
+func (t *term) living(instance string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	_, known := t.reg.Get(instance)
+	return known
+}

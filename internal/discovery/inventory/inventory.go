@@ -1,0 +1,298 @@
+// Package inventory runs the sources and reconciles the registry with what they report. It
+// implements source.Sink, and treats all sources alike apart from their traits.
+package inventory
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+const (
+	// LingerTicks is how long an instance stays visible after it is gone.
+	LingerTicks = 2
+	// WithdrawTicks is how long a planned stop stays in effect if the source does not report it.
+	// An unacknowledged stop command may be executed late.
+	WithdrawTicks = 90
+)
+
+// Deployments is the controller's state, as it concerns sources with the Deployed trait.
+type Deployments interface {
+	Knows(service string) bool
+	Leaving(service string) (slots []string)
+	Excluded(scope string) bool
+}
+
+// Config connects an Inventory to the tick loop. All fields are required.
+type Config struct {
+	// Lock guards the Inventory, Registry and Eval. It is held for all callbacks except Persist and Wake.
+	Lock        sync.Locker
+	Sources     []source.Source
+	Registry    *registry.Registry
+	Eval        *evaluate.Evaluator
+	Ingest      *evidence.Ingest
+	Deployments Deployments
+	Log         *slog.Logger
+
+	Route     func(service string) routetable.Route
+	Contract  func(service string) eligibility.Contract
+	Persist   func(context.Context, registry.Instance) error
+	Wake      func()
+	OnChange  func(registry.Instance)
+	OnRemove  func(registry.Instance)
+	OnUnready func(handle uint32, at time.Time)
+}
+
+// Inventory holds the sources' reports for one leadership term. Callers must hold Config.Lock,
+// except for Start and Refresh.
+type Inventory struct {
+	cfg       Config
+	reg       *registry.Registry
+	sinks     []*sink
+	instances map[string]*instanceState // by ID
+	withdrawn map[string]int64          // tick of each planned stop in effect, by instance ID
+	holding   map[string]bool           // services that may have unconfirmed removals
+	heldTotal uint64
+}
+
+// instanceState is what the inventory knows about an instance beyond its registry entry.
+type instanceState struct {
+	handle      uint32 // from an earlier term, or zero
+	unconfirmed bool   // loaded from the store and not listed in this term
+	renewedAt   int64  // tick of the last Create or Report
+	goneAt      int64  // tick since which it is gone and unlisted, or zero
+	readiness   source.Readiness
+}
+
+// New returns an Inventory. Instances keep the handles that they had in earlier terms, given by ID.
+func New(cfg Config, handles map[string]uint32) *Inventory {
+	in := &Inventory{
+		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
+		withdrawn: map[string]int64{}, holding: map[string]bool{},
+	}
+	for id, handle := range handles {
+		in.state(id).handle = handle
+	}
+	for _, s := range cfg.Sources {
+		in.sinks = append(in.sinks, &sink{
+			in: in, name: s.Name(), traits: s.Traits(),
+			scopes: map[string]*scope{}, started: make(chan struct{}),
+		})
+	}
+	return in
+}
+
+func (in *Inventory) state(id string) *instanceState {
+	if in.instances[id] == nil {
+		in.instances[id] = &instanceState{}
+	}
+	return in.instances[id]
+}
+
+// sinkOf returns an empty sink for a stored instance whose source is no longer configured.
+func (in *Inventory) sinkOf(x registry.Instance) *sink {
+	for _, s := range in.sinks {
+		if s.name == x.Source {
+			return s
+		}
+	}
+	return &sink{}
+}
+
+// Restore registers a stored instance as of a tick, without calling OnChange.
+func (in *Inventory) Restore(x registry.Instance, tick int64) registry.Instance {
+	state, deployed := in.state(x.ID), in.sinkOf(x).traits.Deployed
+	state.renewedAt, state.unconfirmed = tick+1, deployed
+	if deployed && slices.Contains(in.cfg.Deployments.Leaving(x.Service), x.Slot) {
+		x.Terminating, in.withdrawn[x.ID] = true, tick
+	}
+	in.reg.Put(x)
+	return x
+}
+
+// Start runs the sources in the group until ctx ends, and returns when all have started.
+func (in *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
+	for i, s := range in.sinks {
+		group.Go(func() { in.cfg.Sources[i].Run(ctx, s) })
+		<-s.started
+	}
+	in.Refresh(false)
+	in.cfg.Lock.Lock()
+	defer in.cfg.Lock.Unlock()
+	for _, sc := range in.changedScopes() {
+		for _, i := range sc.instances() {
+			if x, _ := in.reg.Get(i.ID); sc.owns(x) {
+				in.state(i.ID).unconfirmed = false
+			}
+		}
+	}
+}
+
+// Refresh asks the sources to bring their listings up to date.
+func (in *Inventory) Refresh(tick bool) {
+	for _, s := range in.sinks {
+		if s.refresh != nil {
+			s.refresh(tick)
+		}
+	}
+}
+
+// Tick applies the listings that changed, and renews the readiness evidence of the others.
+func (in *Inventory) Tick() {
+	now := in.cfg.Eval.Now() + 1
+	for _, s := range in.sinks {
+		in.endExcluded(s)
+		for _, sc := range s.scopes {
+			if sc.synced != nil {
+				in.cfg.Ingest.SelfReports(sc.synced.ready)
+				in.reportAll(sc, sc.synced.unready)
+			}
+		}
+	}
+	for _, sc := range in.changedScopes() {
+		if !sc.listing.Partial {
+			in.apply(sc, now)
+		}
+	}
+	for id, since := range in.withdrawn {
+		if x, known := in.reg.Get(id); !known || now-since > WithdrawTicks {
+			in.Invalidate(x)
+			delete(in.withdrawn, id)
+		}
+	}
+	in.removeGone(now)
+}
+
+func (in *Inventory) endExcluded(s *sink) {
+	for name := range in.reg.Scopes(s.name) {
+		if !s.excluded(name) {
+			continue
+		}
+		delete(s.scopes, name)
+		for _, x := range in.reg.InScope(s.name, name) {
+			if !x.Gone {
+				x.Gone = true
+				in.put(x)
+			}
+		}
+	}
+}
+
+// removeGone deletes instances that are gone and no longer listed.
+func (in *Inventory) removeGone(now int64) {
+	for _, x := range in.reg.Gone() {
+		state, sc := in.state(x.ID), in.sinkOf(x).scopes[x.Scope]
+		same := func(i source.Instance) bool { return i.ID == x.ID }
+		switch {
+		case sc != nil && slices.ContainsFunc(sc.instances(), same):
+			state.goneAt = 0
+		case state.goneAt == 0:
+			state.goneAt = now
+		case now-state.goneAt >= LingerTicks:
+			in.reg.Remove(x.ID)
+			delete(in.instances, x.ID)
+			in.cfg.OnRemove(x)
+		}
+	}
+}
+
+func (in *Inventory) put(x registry.Instance) {
+	x, _ = in.reg.Put(x)
+	if !x.Gone {
+		in.state(x.ID).goneAt = 0
+	}
+	in.Invalidate(x)
+	in.cfg.OnChange(x)
+}
+
+// Invalidate makes the next tick apply the listing of the instance's scope again. It must be called
+// after any change in how that listing is interpreted, such as a new contract.
+func (in *Inventory) Invalidate(x registry.Instance) {
+	if sc := in.sinkOf(x).scopes[x.Scope]; sc != nil {
+		sc.synced = nil
+	}
+}
+
+// Exited returns the registered instances whose exit has been listed since the last tick.
+func (in *Inventory) Exited() (out []registry.Instance) {
+	for _, sc := range in.changedScopes() {
+		for _, i := range sc.instances() {
+			if x, _ := in.reg.Get(i.ID); i.Gone && !x.Gone && sc.owns(x) {
+				x.Gone, x.Listening = true, false
+				out = append(out, x)
+			}
+		}
+	}
+	return out
+}
+
+// Withdraw treats an instance as terminating for WithdrawTicks, and reports whether that is a change.
+func (in *Inventory) Withdraw(service, id string) bool {
+	x, known := in.reg.Get(id)
+	if !known || x.Service != service {
+		return false
+	}
+	in.withdrawn[id] = in.cfg.Eval.Now()
+	in.Invalidate(x)
+	return in.terminate(x)
+}
+
+// ApplyRoute withdraws the instances that a new route revokes, even if their scope is unreachable.
+func (in *Inventory) ApplyRoute(route routetable.Route) {
+	for _, x := range in.reg.Of(route.Service) {
+		in.Invalidate(x)
+		if route.Revokes(x.Slot) {
+			in.terminate(x)
+		}
+	}
+}
+
+func (in *Inventory) terminate(x registry.Instance) bool {
+	if x.Gone || x.Terminating {
+		return false
+	}
+	x.Terminating = true
+	in.put(x)
+	return true
+}
+
+// Unconfirmed reports whether a service has stored instances that have not been listed in this term.
+func (in *Inventory) Unconfirmed(service string) bool {
+	return slices.ContainsFunc(in.reg.Of(service), func(x registry.Instance) bool {
+		return !x.Gone && in.state(x.ID).unconfirmed
+	})
+}
+
+// OutcomesOnly reports whether all instances of a service come from a source with that trait.
+func (in *Inventory) OutcomesOnly(service string) bool {
+	return slices.ContainsFunc(in.sinks, func(s *sink) bool {
+		return s.traits.OutcomesOnly && in.reg.Only(service, s.name)
+	})
+}
+
+// Undeployed returns the sorted revisions of each service that has no deployment.
+func (in *Inventory) Undeployed() map[string][]string {
+	out := map[string][]string{}
+	for _, s := range in.sinks {
+		if s.traits.Deployed {
+			continue
+		}
+		for _, name := range slices.DeleteFunc(in.reg.ServicesFrom(s.name), in.cfg.Deployments.Knows) {
+			for _, x := range in.reg.Of(name) {
+				if i, found := slices.BinarySearch(out[name], x.Revision); !found && x.Source == s.name {
+					out[name] = slices.Insert(out[name], i, x.Revision)
+				}
+			}
+		}
+	}
+	return out
+}

@@ -1,0 +1,95 @@
+package inventory
+
+import (
+	"fmt"
+	"reflect"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// Readiness returns the latest readiness evidence of a registered instance.
+func (in *Inventory) Readiness(id string) source.Readiness { return in.state(id).readiness }
+
+func (in *Inventory) reportAll(sc *scope, instances []source.Instance) {
+	for _, i := range instances {
+		if !i.Gone {
+			in.report(sc.scopeID, i.ID, i.Readiness)
+		}
+	}
+}
+
+// report submits readiness evidence. A scope may report only on its own instances.
+func (in *Inventory) report(from scopeID, id string, r source.Readiness) {
+	x, known := in.reg.Get(id)
+	if !known || x.Gone {
+		return
+	}
+	if !from.owns(x) {
+		in.cfg.Ingest.Discard(evidence.NotItself, 1)
+		return
+	}
+	self := in.evidence(x.Service, r)
+	if x.EverReady && (!self.Ready || self.Draining) {
+		in.cfg.OnUnready(x.Handle, time.Now())
+	}
+	in.cfg.Ingest.Self(x.Handle, x.Handle, self)
+	state := in.state(id)
+	state.readiness, state.renewedAt = r, in.cfg.Eval.Now()
+}
+
+// evidence converts a report. It ignores dependencies that the contract does not declare.
+func (in *Inventory) evidence(service string, r source.Readiness) eligibility.Self {
+	s := eligibility.Self{
+		Ready:    r.State != workload.InstanceStarting && !r.SelfReport.Unready,
+		Draining: r.State == workload.InstanceDraining || r.SelfReport.Draining,
+	}
+	if len(r.SelfReport.Dependencies) == 0 {
+		return s
+	}
+	declared := in.cfg.Contract(service).Dependencies
+	s.Dependencies = make([]eligibility.Permille, len(declared))
+	for k, d := range declared {
+		for _, x := range r.SelfReport.Dependencies {
+			if x.Name == d.Name {
+				s.Dependencies[k] = eligibility.Permille(min(max(x.Degraded, 0), 1000))
+			}
+		}
+	}
+	return s
+}
+
+func (in *Inventory) summarize(sc *scope) *synced {
+	out := &synced{}
+	for _, i := range sc.instances() {
+		if i.Gone {
+			continue
+		}
+		out.running++
+		switch s := in.evidence(i.Service, i.Readiness); {
+		case !sc.listing.ReadinessCurrent:
+		case s.Ready && !s.Draining:
+			handle, _ := in.reg.Handle(i.ID)
+			out.ready = append(out.ready, evidence.SelfReport{Instance: handle, Self: s})
+		default:
+			out.unready = append(out.unready, i)
+		}
+	}
+	return out
+}
+
+// Verify returns an error if the cached state of a scope differs from a recomputation.
+func (in *Inventory) Verify() error {
+	for _, s := range in.sinks {
+		for _, sc := range s.scopes {
+			d, want := in.differences(sc), in.summarize(sc)
+			if sc.synced != nil && (len(d) > 0 || !reflect.DeepEqual(sc.synced, want)) {
+				return fmt.Errorf("scope %s: cached %v, want %v; differences: %v", sc.name, sc.synced, want, d)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,171 @@
+package inventory
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+type scopeID struct {
+	source registry.Source
+	name   string
+}
+
+func (id scopeID) owns(x registry.Instance) bool { return x.Source == id.source && x.Scope == id.name }
+
+// scope holds the latest listing of one scope.
+type scope struct {
+	scopeID
+	deployed     bool
+	listing      source.Listing
+	events       []source.Instance // not merged into the listing yet
+	failingSince time.Time
+	serial       uint64  // of the last listing that counted as independent
+	countedAt    int64   // tick at which it counted
+	synced       *synced // nil if the listing must be applied
+}
+
+// synced summarizes a listing that the registry fully reflects.
+type synced struct {
+	running int
+	ready   []evidence.SelfReport
+	unready []source.Instance // processed in each tick to measure detection latency
+}
+
+func sameListing(a, b source.Listing) bool {
+	x, y := a.Instances, b.Instances
+	return a.Partial == b.Partial && a.Serial == b.Serial && a.ReadinessCurrent == b.ReadinessCurrent &&
+		len(x) == len(y) && (len(x) == 0 || &x[0] == &y[0])
+}
+
+// instances returns the listing as amended by later events, so that applying it does not undo them.
+func (sc *scope) instances() []source.Instance {
+	if len(sc.events) > 0 {
+		var merged []source.Instance
+		seen := map[string]bool{}
+		for k, i := range slices.Backward(slices.Concat(sc.listing.Instances, sc.events)) {
+			if !seen[i.ID] && (!i.Gone || k < len(sc.listing.Instances)) {
+				merged = append(merged, i)
+			}
+			seen[i.ID] = true
+		}
+		sc.listing.Instances, sc.events = merged, nil
+	}
+	return sc.listing.Instances
+}
+
+// changedScopes returns the scopes that may differ from the registry, in a stable order.
+func (in *Inventory) changedScopes() (out []*scope) {
+	for _, s := range in.sinks {
+		for _, sc := range s.scopes {
+			if sc.synced == nil {
+				out = append(out, sc)
+			}
+		}
+	}
+	slices.SortStableFunc(out, func(a, b *scope) int { return cmp.Compare(a.name, b.name) })
+	return out
+}
+
+// accepts rejects instances of other scopes, and those that exited before they were registered.
+func (in *Inventory) accepts(id scopeID, i source.Instance) bool {
+	x, known := in.reg.Get(i.ID)
+	return id.owns(x) || !known && !i.Gone
+}
+
+// apply updates the registry from a scope's listing and submits its readiness evidence.
+func (in *Inventory) apply(sc *scope, now int64) {
+	l := registry.Listing{Source: sc.source, Scope: sc.name}
+	l.Again = sc.countedAt != 0 && sc.serial == sc.listing.Serial &&
+		(!sc.listing.Watching || now-sc.countedAt < source.ConfirmTicks)
+	if !l.Again {
+		sc.serial, sc.countedAt = sc.listing.Serial, now
+	}
+	for _, i := range sc.instances() {
+		if !in.accepts(sc.scopeID, i) {
+			continue
+		}
+		_, known := in.reg.Get(i.ID)
+		if !known && sc.deployed && slices.Contains(in.cfg.Deployments.Leaving(i.Service), i.Slot) {
+			in.withdrawn[i.ID] = now // a stop command may already be in flight
+		}
+		in.state(i.ID).unconfirmed = false
+		l.Rows = append(l.Rows, in.entry(sc.scopeID, sc.deployed, i))
+	}
+	result := in.reg.Sync(l, func(x registry.Instance) bool {
+		return x.Terminating || in.state(x.ID).unconfirmed ||
+			sc.listing.Explains != nil && sc.listing.Explains(x)
+	})
+	for _, x := range append(result.Changed, result.Gone...) {
+		in.put(x)
+	}
+	for _, x := range result.Held {
+		in.heldTotal++
+		in.holding[x.Service] = true
+		in.cfg.Log.Warn("instance is no longer listed; keeping it until a second listing confirms",
+			"source", sc.source, "scope", sc.name, "service", x.Service, "instance", x.ID)
+	}
+	if sc.listing.ReadinessCurrent {
+		in.reportAll(sc, sc.instances())
+	}
+	// A remaining difference, such as an unconfirmed removal, can resolve without a new listing.
+	if len(in.differences(sc)) == 0 {
+		sc.synced = in.summarize(sc)
+	}
+}
+
+// entry returns the registry entry that a reported instance should have.
+func (in *Inventory) entry(id scopeID, deployed bool, i source.Instance) registry.Instance {
+	x := i.Instance
+	x.Source, x.Scope, x.Handle = id.source, id.name, 0
+	if state := in.instances[x.ID]; state != nil {
+		x.Handle = state.handle
+	}
+	_, withdrawn := in.withdrawn[x.ID]
+	x.Terminating = x.Terminating || withdrawn || deployed && revoked(in.cfg.Route(x.Service), i)
+	return x
+}
+
+// revoked reports whether an instance has lost the right to traffic: its slot was revoked, or it
+// belongs to a deleted revision whose name is in use again.
+func revoked(route routetable.Route, i source.Instance) bool {
+	return route.Revokes(i.Slot) || slices.ContainsFunc(route.Splits, func(s routetable.Split) bool {
+		return slices.Contains(s.Allowed, i.Revision) && !s.Allows(i.Revision, i.RevisionUID)
+	})
+}
+
+// Held describes the unconfirmed removals of a service.
+type Held struct {
+	Missing, Total int
+	Scopes         []string // each as "SOURCE SCOPE", sorted
+}
+
+// Held returns the unconfirmed removals by service.
+func (in *Inventory) Held() map[string]Held {
+	out := map[string]Held{}
+	for name := range in.holding {
+		var h Held
+		for _, x := range slices.DeleteFunc(in.reg.Of(name), isGone) {
+			if h.Total++; x.Missing > 0 {
+				h.Missing++
+				h.Scopes = append(h.Scopes, string(x.Source)+" "+x.Scope)
+			}
+		}
+		if h.Missing == 0 {
+			delete(in.holding, name)
+			continue
+		}
+		slices.Sort(h.Scopes)
+		h.Scopes = slices.Compact(h.Scopes)
+		out[name] = h
+	}
+	return out
+}
+
+// HeldTotal returns the number of removals that have needed confirmation in this term.
+func (in *Inventory) HeldTotal() uint64 { return in.heldTotal }

@@ -1,0 +1,172 @@
+package inventory
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// sink implements source.Sink for one source.
+type sink struct {
+	in      *Inventory
+	name    registry.Source
+	traits  source.Traits
+	refresh func(tick bool) // set before started is closed
+	started chan struct{}
+	scopes  map[string]*scope // those with a listing, by name
+}
+
+func (s *sink) lock() sync.Locker {
+	s.in.cfg.Lock.Lock()
+	return s.in.cfg.Lock
+}
+
+func (s *sink) excluded(scope string) bool {
+	return s.traits.Deployed && s.in.cfg.Deployments.Excluded(scope)
+}
+
+func (s *sink) Start(refresh func(tick bool)) {
+	s.refresh = refresh
+	close(s.started)
+}
+
+func (s *sink) Wake() { s.in.cfg.Wake() }
+
+func (s *sink) CountUnauthorized() { s.in.cfg.Ingest.Discard(evidence.NotItself, 1) }
+
+func (s *sink) Instances() (out []registry.Instance) {
+	defer s.lock().Unlock()
+	for name := range s.in.reg.Scopes(s.name) {
+		out = append(out, s.in.running(scopeID{s.name, name})...)
+	}
+	return out
+}
+
+func (s *sink) List(listings ...source.Listing) {
+	defer s.lock().Unlock()
+	for _, l := range listings {
+		if s.excluded(l.Scope) {
+			delete(s.scopes, l.Scope)
+			continue
+		}
+		sc := s.scopes[l.Scope]
+		if sc == nil {
+			sc = &scope{scopeID: scopeID{s.name, l.Scope}, deployed: s.traits.Deployed}
+			s.scopes[l.Scope] = sc
+		}
+		if !sameListing(sc.listing, l) {
+			sc.synced = nil
+		}
+		sc.listing, sc.events, sc.failingSince = l, nil, time.Time{}
+	}
+}
+
+func (s *sink) Update(e source.Event) {
+	defer s.lock().Unlock()
+	id := scopeID{s.name, e.Scope}
+	if !s.in.accepts(id, e.Instance) {
+		return
+	}
+	if sc := s.scopes[e.Scope]; sc != nil {
+		sc.events = append(sc.events, e.Instance)
+	}
+	s.in.put(s.in.entry(id, s.traits.Deployed, e.Instance))
+	if e.Verified {
+		s.in.cfg.Eval.ConfirmRemoval(e.Service)
+	}
+}
+
+func (s *sink) Report(scope, id string, r source.Readiness) error {
+	defer s.lock().Unlock()
+	x, _ := s.in.reg.Get(id)
+	if err := s.deployedElsewhere(x.Service); err != nil {
+		return err
+	}
+	s.in.report(scopeID{s.name, scope}, id, r)
+	return nil
+}
+
+func (s *sink) Fail(scope string, err error) {
+	s.in.cfg.Log.Warn("cannot list instances; keeping those already registered",
+		"source", s.name, "scope", scope, "error", err)
+	defer s.lock().Unlock()
+	for name, sc := range s.scopes {
+		if (scope == source.AllScopes || scope == name) && sc.failingSince.IsZero() {
+			sc.failingSince, sc.synced = time.Now(), nil
+			sc.listing.Watching, sc.listing.ReadinessCurrent = false, false
+		}
+	}
+}
+
+func (s *sink) Forget(scope string) {
+	defer s.lock().Unlock()
+	delete(s.scopes, scope)
+}
+
+func (s *sink) PortEvidence(id string) (reached, refused bool) {
+	defer s.lock().Unlock()
+	handle, _ := s.in.reg.Handle(id)
+	return s.in.cfg.Eval.PortEvidence(handle)
+}
+
+func (s *sink) Create(ctx context.Context, x registry.Instance) error {
+	x.Source = s.name
+	lock := s.lock()
+	if err := s.conflict(x.Service, x.Address); err != nil {
+		lock.Unlock()
+		return err
+	}
+	x, _ = s.in.reg.Put(x) // assigns the handle
+	s.in.state(x.ID).renewedAt = s.in.cfg.Eval.Now()
+	lock.Unlock()
+	err := s.in.cfg.Persist(ctx, x)
+	defer s.lock().Unlock()
+	if err != nil {
+		s.in.reg.Remove(x.ID)
+		delete(s.in.instances, x.ID)
+		return errcode.New(errcode.Unavailable, "register again", "cannot store the registration: %w", err)
+	}
+	s.in.put(x)
+	return nil
+}
+
+func (s *sink) Conflict(service, address string) error {
+	defer s.lock().Unlock()
+	return s.conflict(service, address)
+}
+
+func (s *sink) conflict(service, address string) error {
+	if err := s.deployedElsewhere(service); err != nil {
+		return err
+	}
+	for x := range s.in.reg.All() {
+		switch {
+		case x.Gone || x.Source == s.name:
+		case x.Service == service:
+			return ownedBy(x.Source, "service "+service)
+		case x.Address == address:
+			return ownedBy(x.Source, fmt.Sprintf("address %s (instance %s of %s)", address, x.ID, x.Service))
+		}
+	}
+	return nil
+}
+
+func (s *sink) deployedElsewhere(service string) error {
+	for _, other := range s.in.sinks {
+		if other != s && other.traits.Deployed && s.in.cfg.Deployments.Knows(service) {
+			return ownedBy(other.name, "service "+service)
+		}
+	}
+	return nil
+}
+
+func ownedBy(owner registry.Source, what string) error {
+	return errcode.New(errcode.Invalid, "use another service name or address",
+		"%s belongs to source %s", what, owner)
+}

@@ -1,0 +1,130 @@
+// Package host is the source of instances that run on Fairlead hosts. Each host is a scope.
+package host
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// maxHeartbeatAge is how long a host's report counts as current. Hosts send one heartbeat a second.
+const maxHeartbeatAge = 3 * time.Second
+
+// Lister lists hosts and the instances they report.
+type Lister interface {
+	// States returns every host seen since the leader started. The result must not be modified
+	// afterwards. Returning the same Instances slice for an unchanged host saves comparing it.
+	States() []workload.HostState
+	// Changed is closed at the next change of States.
+	Changed() <-chan struct{}
+}
+
+// Source converts host reports to listings.
+type Source struct{ Hosts Lister }
+
+// Name implements source.Source.
+func (Source) Name() registry.Source { return registry.Host }
+
+// Traits implements source.Source.
+func (Source) Traits() source.Traits { return source.Traits{Deployed: true} }
+
+// Run implements source.Source.
+func (s Source) Run(ctx context.Context, sink source.Sink) {
+	r := &reader{hosts: s.Hosts, sink: sink, reports: map[string]*report{}}
+	changed := s.Hosts.Changed()
+	sink.Start(r.refresh)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+			changed = s.Hosts.Changed()
+			sink.Wake()
+		}
+	}
+}
+
+// reader caches converted reports, so that an unchanged host costs one comparison.
+type reader struct {
+	hosts Lister
+	sink  source.Sink
+
+	mu       sync.Mutex
+	reports  map[string]*report // by host name
+	listings []source.Listing   // reused buffer
+}
+
+type report struct {
+	zone      string
+	raw       []workload.Instance
+	converted []source.Instance
+	present   bool // seen in the current refresh
+}
+
+func (r *reader) refresh(bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	states := r.hosts.States()
+	r.listings = r.listings[:0]
+	for i := range states {
+		h := &states[i]
+		c := r.reports[h.Name]
+		if c == nil || c.zone != h.Zone || !sameInstances(c.raw, h.Instances) {
+			c = &report{zone: h.Zone, converted: convert(h)}
+			r.reports[h.Name] = c
+		}
+		c.raw, c.present = h.Instances, true
+		r.listings = append(r.listings, source.Listing{
+			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
+			Serial: h.Answers, Watching: h.Connected, Age: h.Silent,
+			ReadinessCurrent: h.Connected && h.Silent <= maxHeartbeatAge,
+			Explains:         func(x registry.Instance) bool { return explains(h, x) },
+		})
+	}
+	r.sink.List(r.listings...)
+	for name, c := range r.reports {
+		if !c.present {
+			delete(r.reports, name)
+			r.sink.Forget(name)
+		}
+		c.present = false
+	}
+}
+
+func sameInstances(a, b []workload.Instance) bool {
+	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0] || reflect.DeepEqual(a, b))
+}
+
+func convert(h *workload.HostState) []source.Instance {
+	out := make([]source.Instance, len(h.Instances))
+	for k, i := range h.Instances {
+		out[k] = source.Instance{
+			Instance: registry.Instance{
+				ID: i.ID, Service: i.Service, Revision: i.Revision, Slot: i.Slot,
+				Host: h.Name, Zone: h.Zone, Address: i.Address,
+				Listening:   i.State == workload.InstanceLive,
+				Terminating: i.State == workload.InstanceDraining,
+				Gone:        i.State == workload.InstanceExited,
+			},
+			RevisionUID: i.Minted,
+			Readiness:   source.Readiness{State: i.State, SelfReport: i.Word, Detail: i.Detail},
+		}
+	}
+	return out
+}
+
+// explains reports whether the host reported the instance's exit, shut down with nothing running,
+// or runs another process in the slot.
+func explains(h *workload.HostState, x registry.Instance) bool {
+	_, ended := slices.BinarySearch(h.Ended, x.ID)
+	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i workload.Instance) bool {
+		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service &&
+			i.State != workload.InstanceExited
+	})
+}

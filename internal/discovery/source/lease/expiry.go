@@ -1,0 +1,105 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+const (
+	portCheckInterval = 2 * time.Second
+	portCheckTimeout  = time.Second
+	maxPortChecks     = 64 // concurrent
+	refusalsToRemove  = 2  // consecutive
+)
+
+// age expires leases that were not renewed, and removes them after the grace period.
+func (s *Source) age(tick bool) {
+	if !tick {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.now++
+	balance := map[string]int{} // expired minus current leases, by service
+	for _, l := range s.leases {
+		if s.now-l.renewed > TTLTicks {
+			balance[l.Service]++
+		} else {
+			balance[l.Service]--
+		}
+	}
+	for _, l := range s.leases {
+		grace := int64(GraceTicks)
+		if balance[l.Service] > 0 {
+			grace = massGraceTicks
+		}
+		switch age := s.now - l.renewed; {
+		case l.pending:
+		case l.Terminating && age > drainTicks, age > TTLTicks+grace:
+			l.Gone = true
+			s.update(l)
+		case age > TTLTicks && !l.Expired:
+			l.Expired = true
+			s.update(l)
+			s.cfg.Logger.Info("lease expired", "service", l.Service, "instance", l.ID, "address", l.Address)
+		}
+	}
+}
+
+// checkPorts removes instances whose lease has expired and whose port refuses connections.
+// Expiry alone may mean that only the path to the control plane is broken, so the fraction guard
+// may keep such instances in rotation. The checks run outside the tick, until ctx ends.
+func (s *Source) checkPorts(ctx context.Context) {
+	limit := make(chan struct{}, maxPortChecks)
+	for s.cfg.CheckPort != nil && ctx.Err() == nil {
+		s.mu.Lock()
+		expired := slices.DeleteFunc(slices.Collect(maps.Values(s.leases)),
+			func(l *lease) bool { return !l.Expired })
+		s.mu.Unlock()
+		var checks sync.WaitGroup
+		for _, l := range expired {
+			limit <- struct{}{}
+			checks.Go(func() {
+				defer func() { <-limit }()
+				attempt, cancel := context.WithTimeout(ctx, portCheckTimeout)
+				defer cancel()
+				if err := s.cfg.CheckPort(attempt, l.Address); ctx.Err() == nil {
+					s.recordPortCheck(l, err)
+				}
+			})
+		}
+		checks.Wait()
+		retry.Sleep(ctx, portCheckInterval)
+	}
+}
+
+// recordPortCheck combines a check's result with the evidence from probers and clients. Any
+// success outweighs refusals, because a firewall can reject both the renewals and the check.
+func (s *Source) recordPortCheck(l *lease, result error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !l.Expired || l.Gone {
+		return
+	}
+	reached, refused := s.sink.PortEvidence(l.ID)
+	refused = refused || errors.Is(result, syscall.ECONNREFUSED)
+	if reached || result == nil || !refused {
+		l.refusals = 0
+		return
+	}
+	if l.refusals++; l.refusals < refusalsToRemove {
+		return
+	}
+	l.Gone = true
+	s.update(l)
+	s.removed.Inc()
+	s.cfg.Logger.Info("removed an instance: its lease expired and its port refuses connections",
+		"service", l.Service, "instance", l.ID, "address", l.Address)
+}

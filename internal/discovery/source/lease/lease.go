@@ -1,0 +1,236 @@
+// Package lease is the source of instances that register themselves and renew a lease. Each
+// registering identity is a scope.
+package lease
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// Leases age in ticks, so they do not expire while there is no leader or the leader is stalled.
+const (
+	// TTLTicks is how long a lease lasts without renewal.
+	TTLTicks = 30
+	// TTL is TTLTicks as clients see it.
+	TTL = TTLTicks * time.Second
+	// GraceTicks is how long an expired lease can be renewed before its instance is removed.
+	GraceTicks = 60
+	// massGraceTicks applies when most leases of a service have expired, which suggests a network
+	// fault and not stopped instances.
+	massGraceTicks = 3600
+	drainTicks     = 2 // from deregistration to removal
+
+	maxLeases = 5000 // per identity and service
+)
+
+var errNotRunning = errcode.New(errcode.Unavailable, "retry in a few seconds",
+	"registration is unavailable: this server is not the leader or is still starting")
+
+// Registration is a request to register an instance.
+type Registration struct {
+	Service, Address, Zone, Revision string
+	By                               string // the registering identity; only it may renew the lease
+	Of                               string // the only service that the identity may register; empty allows any
+}
+
+// Config configures a Source. All fields are optional.
+type Config struct {
+	// CheckPort opens and closes a TCP connection to the address of an expired lease. If it is
+	// nil, expired leases are removed only by age.
+	CheckPort func(ctx context.Context, address string) error
+	Logger    *slog.Logger
+	Metrics   *prometheus.Registry
+}
+
+// Source holds the leases. It accepts requests while Run is active, and is safe for concurrent use.
+type Source struct {
+	cfg     Config
+	removed prometheus.Counter
+
+	mu     sync.Mutex
+	sink   source.Sink       // nil between terms
+	now    int64             // tick
+	leases map[string]*lease // by instance ID
+}
+
+type lease struct {
+	registry.Instance
+	renewed  int64 // tick
+	pending  bool  // not on disk yet
+	refusals int   // consecutive refused port checks since it expired
+}
+
+// New returns a Source.
+func New(cfg Config) *Source {
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	s := &Source{cfg: cfg, removed: prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "fairlead_discovery_refused_leases_removed_total",
+		Help: "Expired leases removed because their ports refused connections.",
+	})}
+	if cfg.Metrics != nil {
+		cfg.Metrics.MustRegister(s.removed)
+	}
+	return s
+}
+
+// Name implements source.Source.
+func (*Source) Name() registry.Source { return registry.Lease }
+
+// Traits implements source.Source.
+func (*Source) Traits() source.Traits { return source.Traits{Renewed: true, MaxLag: TTL + time.Second} }
+
+// Run implements source.Source. Every stored lease starts the term with a full TTL.
+func (s *Source) Run(ctx context.Context, sink source.Sink) {
+	s.mu.Lock()
+	s.sink, s.leases = sink, map[string]*lease{}
+	for _, x := range sink.Instances() {
+		s.leases[x.ID] = &lease{Instance: x, renewed: s.now + 1}
+	}
+	s.mu.Unlock()
+	sink.Start(s.age)
+	s.checkPorts(ctx)
+	<-ctx.Done()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sink, s.leases = nil, nil
+}
+
+// Admits returns an error if the identity may not register the service or the address.
+func (s *Source) Admits(r Registration) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.authorize(r); err != nil {
+		return err
+	}
+	return s.sink.Conflict(r.Service, r.Address)
+}
+
+func (s *Source) authorize(r Registration) error {
+	if s.sink == nil {
+		return errNotRunning
+	}
+	if r.Of == "" || r.Of == r.Service {
+		return nil
+	}
+	s.sink.CountUnauthorized()
+	return errcode.New(errcode.Forbidden, "use an operator identity to register other services",
+		"%s may register instances of service %s only, not of %s", r.By, r.Of, r.Service)
+}
+
+// Register adds an instance whose address has been verified. On success the instance is on disk.
+func (s *Source) Register(ctx context.Context, r Registration) (id string, err error) {
+	l, sink, err := s.reserve(r)
+	if err != nil {
+		return "", err
+	}
+	err = sink.Create(ctx, l.Instance)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err != nil {
+		if s.leases[l.ID] == l { // a new term may have loaded it despite the error
+			delete(s.leases, l.ID)
+		}
+		return "", err
+	}
+	l.pending = false
+	s.cfg.Logger.Info("registered an instance",
+		"service", l.Service, "instance", l.ID, "address", l.Address, "by", r.By)
+	return l.ID, nil
+}
+
+// reserve adds a pending lease, which blocks concurrent registrations of the same address.
+func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.authorize(r); err != nil {
+		return nil, nil, err
+	}
+	held := 0
+	for _, l := range s.leases {
+		switch {
+		case l.Service != r.Service:
+		case l.Address == r.Address && !l.Terminating && !l.Expired:
+			return nil, nil, errcode.New(errcode.Exists, "deregister it first, or let its lease expire",
+				"address %s is registered as instance %s of service %s", r.Address, l.ID, r.Service)
+		case l.Scope == r.By:
+			held++
+		}
+	}
+	if held >= maxLeases {
+		return nil, nil, errcode.New(errcode.Invalid, "",
+			"%s has reached the limit of %d leases for service %s", r.By, maxLeases, r.Service)
+	}
+	l := &lease{renewed: s.now, pending: true, Instance: registry.Instance{
+		ID: ulid.Make().String(), Service: r.Service, Revision: r.Revision, Zone: r.Zone,
+		Address: r.Address, Scope: r.By, Listening: true,
+	}}
+	s.leases[l.ID] = l
+	return l, s.sink, nil
+}
+
+// find returns a lease that belongs to the identity.
+func (s *Source) find(by, id string) (*lease, error) {
+	l := s.leases[id]
+	switch {
+	case s.sink == nil:
+		return nil, errNotRunning
+	case l == nil || l.pending:
+		return nil, errcode.New(errcode.NotFound, "register it again", "instance %q has no lease", id)
+	case l.Scope != by:
+		s.sink.CountUnauthorized()
+		return nil, errcode.New(errcode.Forbidden, "", "instance %s was registered by another identity", id)
+	}
+	return l, nil
+}
+
+// Renew restarts a lease's TTL and submits the instance's self-report.
+func (s *Source) Renew(by, id string, report workload.Word) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l, err := s.find(by, id)
+	if err == nil {
+		err = s.sink.Report(by, id, source.Readiness{State: workload.InstanceLive, SelfReport: report})
+	}
+	if err != nil {
+		return err
+	}
+	l.renewed = s.now
+	if l.Expired {
+		l.Expired, l.refusals = false, 0
+		s.update(l)
+	}
+	return nil
+}
+
+// Deregister starts the planned removal of an instance.
+func (s *Source) Deregister(by, id string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l, err := s.find(by, id)
+	if err != nil {
+		return err
+	}
+	l.Terminating, l.renewed = true, s.now
+	s.update(l)
+	return nil
+}
+
+func (s *Source) update(l *lease) {
+	if l.Gone {
+		delete(s.leases, l.ID)
+	}
+	s.sink.Update(source.Event{
+		Instance: source.Instance{Instance: l.Instance}, Verified: l.refusals >= refusalsToRemove,
+	})
+}
