@@ -107,7 +107,7 @@ func TestAZoneThatHasItsShareKeepsItsCallers(t *testing.T) {
 }
 
 func TestWhereThePolicySaysAnyAllZonesShareAlikeAndByDefaultTheOwnIsPreferred(t *testing.T) {
-	v := view.Service{AnyZone: true, Endpoints: []view.Endpoint{in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z3", 500)}}
+	v := view.Service{Attributes: view.Attributes{AnyZone: true}, Endpoints: []view.Endpoint{in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z3", 500)}}
 	r := newRig("z1")
 	r.publish(v)
 	wantShares(t, r.picks(t, 60_000, good), map[string]float64{"a": .4, "b": .4, "c": .2})

@@ -14,7 +14,7 @@ const pullUnit = 1 << 20
 // is of a share of 0% draws nothing: it is picked where a pick names its revision,
 // a tag or itself. A revision that no share names draws only where nobody else does.
 func setPulls(v *view.Service, members []*member) {
-	if v == nil || len(v.Shares) == 0 {
+	if v == nil { // fallback addresses
 		for _, m := range members {
 			m.pull = m.weight
 		}

@@ -14,7 +14,7 @@ import (
 // one of c.
 func shared(t *testing.T, shares ...view.Share) *resolver.Resolver {
 	p := resolvertest.New(t)
-	v := view.Service{Name: "pay", Shares: shares, Tags: []view.Tag{{Name: "next", Revisions: []string{"c"}}}}
+	v := view.Service{Name: "pay", Attributes: view.Attributes{Shares: shares, Tags: []view.Tag{{Name: "next", Revisions: []string{"c"}}}}}
 	for _, id := range []string{"a1", "b1", "b2", "b3", "c1"} {
 		e := resolvertest.Endpoint(id, "127.0.0.1:9")
 		e.Revision = id[:1]

@@ -14,7 +14,7 @@ import (
 func TestAPickByATagIsOfTheRevisionsThatItNames(t *testing.T) {
 	p := resolvertest.New(t)
 	publish := func(tags ...view.Tag) {
-		v := view.Service{Name: "pay", Tags: tags}
+		v := view.Service{Name: "pay", Attributes: view.Attributes{Tags: tags}}
 		for _, id := range []string{"a1", "b1", "b2"} {
 			e := resolvertest.Endpoint(id, "127.0.0.1:9")
 			e.Revision = "pay-" + id[:1]

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -46,6 +48,14 @@ func (cmd *resolveCmd) Run(c *call) error {
 
 func (c *call) tellView(m *fairleadv1.ResolveResponse) {
 	c.out.line("%s at version %s of %s, %s", c.out.paint(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), from(m))
+	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
+		if f[1] != "" {
+			c.out.line("%-9s %s", f[0], f[1])
+		}
+	}
+	for _, k := range slices.Sorted(maps.Keys(m.GetLabels())) {
+		c.out.line("label     %s=%s", k, m.GetLabels()[k])
+	}
 	if m.GetDeleted() {
 		c.out.line("deleted   the service is gone: nobody picks any instance of it")
 	}
@@ -107,6 +117,8 @@ func weightOf(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():
 		return "set aside"
+	case e.GetRemovalReason() != "":
+		return "out (" + e.GetRemovalReason() + ")"
 	case e.GetWeight() == 0:
 		return "out"
 	}

@@ -4988,8 +4988,12 @@ type ServicePolicy struct {
 	Ramp *RampPolicy `protobuf:"bytes,4,opt,name=ramp,proto3" json:"ramp,omitempty"`
 	// Allowed callers, ROLE/NAME or ROLE/*; none is everyone.
 	AllowedCallers []string `protobuf:"bytes,5,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// One of http (the default), http2, grpc and tcp. The gateway carries only http.
+	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// At most 32 labels, in Kubernetes syntax.
+	Labels        map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServicePolicy) Reset() {
@@ -5053,6 +5057,20 @@ func (x *ServicePolicy) GetRamp() *RampPolicy {
 func (x *ServicePolicy) GetAllowedCallers() []string {
 	if x != nil {
 		return x.AllowedCallers
+	}
+	return nil
+}
+
+func (x *ServicePolicy) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *ServicePolicy) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
 	}
 	return nil
 }
@@ -5701,14 +5719,19 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"G\n" +
 	"\x11SetPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xcc\x01\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xe3\x02\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
 	"zonePolicy\x12.\n" +
 	"\x05guard\x18\x03 \x01(\v2\x18.fairlead.v1.GuardPolicyR\x05guard\x12+\n" +
 	"\x04ramp\x18\x04 \x01(\v2\x17.fairlead.v1.RampPolicyR\x04ramp\x12'\n" +
-	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\"O\n" +
+	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\x12\x1a\n" +
+	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
+	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +
 	"\vGuardPolicy\x12\x1f\n" +
 	"\bfraction\x18\x01 \x01(\x01H\x00R\bfraction\x88\x01\x01\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\tR\x04modeB\v\n" +
@@ -5760,7 +5783,7 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_discovery_proto_rawDescData
 }
 
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*ListInstancesRequest)(nil),    // 0: fairlead.v1.ListInstancesRequest
 	(*ListInstancesResponse)(nil),   // 1: fairlead.v1.ListInstancesResponse
@@ -5833,26 +5856,27 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*RampPolicy)(nil),              // 68: fairlead.v1.RampPolicy
 	(*DecideGuardRequest)(nil),      // 69: fairlead.v1.DecideGuardRequest
 	(*DecideGuardResponse)(nil),     // 70: fairlead.v1.DecideGuardResponse
-	(*ServiceHealth)(nil),           // 71: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),   // 72: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 73: google.protobuf.Duration
-	(*ViewHolder)(nil),              // 74: fairlead.v1.ViewHolder
+	nil,                             // 71: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),           // 72: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),   // 73: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 74: google.protobuf.Duration
+	(*ViewHolder)(nil),              // 75: fairlead.v1.ViewHolder
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	3,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
 	2,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
-	71,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	72,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
-	72,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
+	72,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	73,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
+	73,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
 	4,   // 5: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
-	73,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	74,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	3,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
-	74,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	75,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
 	2,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
 	10,  // 10: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
 	9,   // 11: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	72,  // 12: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	72,  // 13: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	73,  // 12: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	73,  // 13: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
 	15,  // 14: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
 	15,  // 15: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
 	15,  // 16: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
@@ -5860,59 +5884,59 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	18,  // 18: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
 	16,  // 19: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
 	21,  // 20: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	73,  // 21: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
-	73,  // 22: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
-	72,  // 23: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	73,  // 24: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
-	73,  // 25: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
-	73,  // 26: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
+	74,  // 21: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
+	74,  // 22: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
+	73,  // 23: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	74,  // 24: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
+	74,  // 25: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
+	74,  // 26: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
 	30,  // 27: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
 	30,  // 28: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	72,  // 29: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	73,  // 30: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
-	73,  // 31: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	73,  // 29: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	74,  // 30: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
+	74,  // 31: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
 	32,  // 32: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
 	33,  // 33: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
 	31,  // 34: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	73,  // 35: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
-	73,  // 36: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
-	73,  // 37: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
-	73,  // 38: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
-	73,  // 39: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
-	73,  // 40: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
+	74,  // 35: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
+	74,  // 36: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
+	74,  // 37: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
+	74,  // 38: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
+	74,  // 39: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
+	74,  // 40: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
 	36,  // 41: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
 	37,  // 42: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
-	73,  // 43: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
-	73,  // 44: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
-	73,  // 45: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
-	73,  // 46: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
+	74,  // 43: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
+	74,  // 44: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
+	74,  // 45: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
+	74,  // 46: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
 	40,  // 47: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	73,  // 48: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
+	74,  // 48: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
 	43,  // 49: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
 	44,  // 50: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
 	37,  // 51: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
-	73,  // 52: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
-	73,  // 53: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	73,  // 54: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
-	73,  // 55: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	73,  // 56: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	73,  // 57: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
+	74,  // 52: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
+	74,  // 53: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	74,  // 54: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
+	74,  // 55: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	74,  // 56: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	74,  // 57: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
 	47,  // 58: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	72,  // 59: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	73,  // 60: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
+	73,  // 59: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	74,  // 60: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
 	10,  // 61: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
 	50,  // 62: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
 	51,  // 63: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	73,  // 64: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	74,  // 64: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
 	15,  // 65: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	73,  // 66: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	72,  // 67: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	72,  // 68: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	74,  // 66: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	73,  // 67: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	73,  // 68: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
 	54,  // 69: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
 	54,  // 70: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
 	55,  // 71: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
-	72,  // 72: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
-	72,  // 73: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
+	73,  // 72: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
+	73,  // 73: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
 	61,  // 74: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
 	60,  // 75: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
 	60,  // 76: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
@@ -5922,54 +5946,55 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	66,  // 80: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
 	67,  // 81: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
 	68,  // 82: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	2,   // 83: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
-	0,   // 84: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	5,   // 85: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	7,   // 86: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	11,  // 87: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	13,  // 88: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	19,  // 89: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	45,  // 90: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	48,  // 91: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	52,  // 92: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	56,  // 93: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
-	58,  // 94: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
-	62,  // 95: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	64,  // 96: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	69,  // 97: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	34,  // 98: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	38,  // 99: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	41,  // 100: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	22,  // 101: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	24,  // 102: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	26,  // 103: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	28,  // 104: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
-	1,   // 105: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	6,   // 106: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	8,   // 107: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	12,  // 108: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	14,  // 109: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	20,  // 110: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	46,  // 111: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	49,  // 112: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	53,  // 113: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	57,  // 114: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
-	59,  // 115: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
-	63,  // 116: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	65,  // 117: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	70,  // 118: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	35,  // 119: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	39,  // 120: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	42,  // 121: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	23,  // 122: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	25,  // 123: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	27,  // 124: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	29,  // 125: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
-	105, // [105:126] is the sub-list for method output_type
-	84,  // [84:105] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	71,  // 83: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	2,   // 84: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
+	0,   // 85: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	5,   // 86: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	7,   // 87: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	11,  // 88: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	13,  // 89: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	19,  // 90: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	45,  // 91: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	48,  // 92: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	52,  // 93: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	56,  // 94: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
+	58,  // 95: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
+	62,  // 96: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	64,  // 97: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	69,  // 98: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	34,  // 99: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	38,  // 100: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	41,  // 101: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	22,  // 102: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	24,  // 103: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	26,  // 104: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	28,  // 105: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
+	1,   // 106: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	6,   // 107: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	8,   // 108: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	12,  // 109: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	14,  // 110: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	20,  // 111: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	46,  // 112: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	49,  // 113: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	53,  // 114: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	57,  // 115: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
+	59,  // 116: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
+	63,  // 117: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	65,  // 118: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	70,  // 119: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	35,  // 120: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	39,  // 121: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	42,  // 122: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	23,  // 123: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	25,  // 124: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	27,  // 125: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	29,  // 126: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
+	106, // [106:127] is the sub-list for method output_type
+	85,  // [85:106] is the sub-list for method input_type
+	85,  // [85:85] is the sub-list for extension type_name
+	85,  // [85:85] is the sub-list for extension extendee
+	0,   // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -5987,7 +6012,7 @@ func file_fairlead_v1_discovery_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   71,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1595,7 +1595,7 @@ type StopCommand struct {
 	Slot   string                 `protobuf:"bytes,1,opt,name=slot,proto3" json:"slot,omitempty"`
 	Drain  *durationpb.Duration   `protobuf:"bytes,2,opt,name=drain,proto3" json:"drain,omitempty"`
 	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Minted, where set, spares a slot that another life of its name has.
+	// Minted spares a slot that another life of its name has.
 	Minted string `protobuf:"bytes,4,opt,name=minted,proto3" json:"minted,omitempty"`
 	// Retain the end of the slot's logs after its processes are removed.
 	KeepLogs      bool `protobuf:"varint,5,opt,name=keep_logs,json=keepLogs,proto3" json:"keep_logs,omitempty"`

@@ -257,7 +257,7 @@ type InstanceOffer struct {
 	Address  string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
 	// Grant adds this many credits to what the gateway owns.
 	Grant int32 `protobuf:"varint,6,opt,name=grant,proto3" json:"grant,omitempty"`
-	// Minted identifies this life of the revision's name; empty means any.
+	// Minted identifies this life of the revision's name.
 	Minted string `protobuf:"bytes,7,opt,name=minted,proto3" json:"minted,omitempty"`
 	Slot   string `protobuf:"bytes,8,opt,name=slot,proto3" json:"slot,omitempty"`
 	// The token from the slot's AssignCommand.

@@ -102,10 +102,15 @@ type ResolveResponse struct {
 	AllowedCallers []string `protobuf:"bytes,13,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
 	// AnyZone: callers pick from all zones alike. Else they prefer their own.
 	AnyZone bool `protobuf:"varint,14,opt,name=any_zone,json=anyZone,proto3" json:"any_zone,omitempty"`
-	// Shares of the service's route; none is not known. A revision of none, or of 0%,
+	// Shares of the service's route. A revision of none, or of 0%,
 	// is reached by a tag.
-	Shares        []*RouteShare `protobuf:"bytes,15,rep,name=shares,proto3" json:"shares,omitempty"`
-	Tags          []*RouteTag   `protobuf:"bytes,16,rep,name=tags,proto3" json:"tags,omitempty"`
+	Shares []*RouteShare `protobuf:"bytes,15,rep,name=shares,proto3" json:"shares,omitempty"`
+	Tags   []*RouteTag   `protobuf:"bytes,16,rep,name=tags,proto3" json:"tags,omitempty"`
+	// One of http, http2, grpc and tcp.
+	Protocol      string            `protobuf:"bytes,17,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Owner         string            `protobuf:"bytes,18,opt,name=owner,proto3" json:"owner,omitempty"`
+	Labels        map[string]string `protobuf:"bytes,19,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Region        string            `protobuf:"bytes,20,opt,name=region,proto3" json:"region,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,6 +257,34 @@ func (x *ResolveResponse) GetTags() []*RouteTag {
 	return nil
 }
 
+func (x *ResolveResponse) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *ResolveResponse) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *ResolveResponse) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ResolveResponse) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
 // ResolvedEndpoint is an instance as its callers see it.
 type ResolvedEndpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -266,7 +299,10 @@ type ResolvedEndpoint struct {
 	// HealthUnknown: what runs it supplies no signal of how it does.
 	HealthUnknown bool `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
 	// Ejected says that an agent has set it aside, for what its callers saw.
-	Ejected       bool `protobuf:"varint,8,opt,name=ejected,proto3" json:"ejected,omitempty"`
+	Ejected bool   `protobuf:"varint,8,opt,name=ejected,proto3" json:"ejected,omitempty"`
+	Region  string `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
+	// Why the weight is 0: health or override.
+	RemovalReason string `protobuf:"bytes,10,opt,name=removal_reason,json=removalReason,proto3" json:"removal_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -357,6 +393,20 @@ func (x *ResolvedEndpoint) GetEjected() bool {
 	return false
 }
 
+func (x *ResolvedEndpoint) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+func (x *ResolvedEndpoint) GetRemovalReason() string {
+	if x != nil {
+		return x.RemovalReason
+	}
+	return ""
+}
+
 var File_fairlead_v1_resolve_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resolve_proto_rawDesc = "" +
@@ -364,7 +414,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xbc\x04\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x83\x06\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -382,7 +432,14 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x0fallowed_callers\x18\r \x03(\tR\x0eallowedCallers\x12\x19\n" +
 	"\bany_zone\x18\x0e \x01(\bR\aanyZone\x12/\n" +
 	"\x06shares\x18\x0f \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12)\n" +
-	"\x04tags\x18\x10 \x03(\v2\x15.fairlead.v1.RouteTagR\x04tags\"\xeb\x01\n" +
+	"\x04tags\x18\x10 \x03(\v2\x15.fairlead.v1.RouteTagR\x04tags\x12\x1a\n" +
+	"\bprotocol\x18\x11 \x01(\tR\bprotocol\x12\x14\n" +
+	"\x05owner\x18\x12 \x01(\tR\x05owner\x12@\n" +
+	"\x06labels\x18\x13 \x03(\v2(.fairlead.v1.ResolveResponse.LabelsEntryR\x06labels\x12\x16\n" +
+	"\x06region\x18\x14 \x01(\tR\x06region\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x02\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -391,7 +448,10 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x18\n" +
 	"\averdict\x18\x06 \x01(\tR\averdict\x12%\n" +
 	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\x12\x18\n" +
-	"\aejected\x18\b \x01(\bR\aejected2V\n" +
+	"\aejected\x18\b \x01(\bR\aejected\x12\x16\n" +
+	"\x06region\x18\t \x01(\tR\x06region\x12%\n" +
+	"\x0eremoval_reason\x18\n" +
+	" \x01(\tR\rremovalReason2V\n" +
 	"\x0eResolveService\x12D\n" +
 	"\aResolve\x12\x1b.fairlead.v1.ResolveRequest\x1a\x1c.fairlead.v1.ResolveResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -407,30 +467,32 @@ func file_fairlead_v1_resolve_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_resolve_proto_rawDescData
 }
 
-var file_fairlead_v1_resolve_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_fairlead_v1_resolve_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_fairlead_v1_resolve_proto_goTypes = []any{
 	(*ResolveRequest)(nil),      // 0: fairlead.v1.ResolveRequest
 	(*ResolveResponse)(nil),     // 1: fairlead.v1.ResolveResponse
 	(*ResolvedEndpoint)(nil),    // 2: fairlead.v1.ResolvedEndpoint
-	(*durationpb.Duration)(nil), // 3: google.protobuf.Duration
-	(*ZoneMark)(nil),            // 4: fairlead.v1.ZoneMark
-	(*RouteShare)(nil),          // 5: fairlead.v1.RouteShare
-	(*RouteTag)(nil),            // 6: fairlead.v1.RouteTag
+	nil,                         // 3: fairlead.v1.ResolveResponse.LabelsEntry
+	(*durationpb.Duration)(nil), // 4: google.protobuf.Duration
+	(*ZoneMark)(nil),            // 5: fairlead.v1.ZoneMark
+	(*RouteShare)(nil),          // 6: fairlead.v1.RouteShare
+	(*RouteTag)(nil),            // 7: fairlead.v1.RouteTag
 }
 var file_fairlead_v1_resolve_proto_depIdxs = []int32{
-	3, // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
-	3, // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
+	4, // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
+	4, // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
 	2, // 2: fairlead.v1.ResolveResponse.endpoints:type_name -> fairlead.v1.ResolvedEndpoint
-	4, // 3: fairlead.v1.ResolveResponse.marks:type_name -> fairlead.v1.ZoneMark
-	5, // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
-	6, // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
-	0, // 6: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
-	1, // 7: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
-	7, // [7:8] is the sub-list for method output_type
-	6, // [6:7] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	5, // 3: fairlead.v1.ResolveResponse.marks:type_name -> fairlead.v1.ZoneMark
+	6, // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
+	7, // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
+	3, // 6: fairlead.v1.ResolveResponse.labels:type_name -> fairlead.v1.ResolveResponse.LabelsEntry
+	0, // 7: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
+	1, // 8: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
+	8, // [8:9] is the sub-list for method output_type
+	7, // [7:8] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resolve_proto_init() }
@@ -445,7 +507,7 @@ func file_fairlead_v1_resolve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resolve_proto_rawDesc), len(file_fairlead_v1_resolve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

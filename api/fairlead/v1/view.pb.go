@@ -22,6 +22,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type RemovalReason int32
+
+const (
+	RemovalReason_REMOVAL_REASON_UNSPECIFIED RemovalReason = 0
+	RemovalReason_REMOVAL_REASON_HEALTH      RemovalReason = 1
+	RemovalReason_REMOVAL_REASON_SOURCE      RemovalReason = 2
+	RemovalReason_REMOVAL_REASON_PLANNED     RemovalReason = 3
+	RemovalReason_REMOVAL_REASON_OVERRIDE    RemovalReason = 4
+)
+
+// Enum value maps for RemovalReason.
+var (
+	RemovalReason_name = map[int32]string{
+		0: "REMOVAL_REASON_UNSPECIFIED",
+		1: "REMOVAL_REASON_HEALTH",
+		2: "REMOVAL_REASON_SOURCE",
+		3: "REMOVAL_REASON_PLANNED",
+		4: "REMOVAL_REASON_OVERRIDE",
+	}
+	RemovalReason_value = map[string]int32{
+		"REMOVAL_REASON_UNSPECIFIED": 0,
+		"REMOVAL_REASON_HEALTH":      1,
+		"REMOVAL_REASON_SOURCE":      2,
+		"REMOVAL_REASON_PLANNED":     3,
+		"REMOVAL_REASON_OVERRIDE":    4,
+	}
+)
+
+func (x RemovalReason) Enum() *RemovalReason {
+	p := new(RemovalReason)
+	*p = x
+	return p
+}
+
+func (x RemovalReason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RemovalReason) Descriptor() protoreflect.EnumDescriptor {
+	return file_fairlead_v1_view_proto_enumTypes[0].Descriptor()
+}
+
+func (RemovalReason) Type() protoreflect.EnumType {
+	return &file_fairlead_v1_view_proto_enumTypes[0]
+}
+
+func (x RemovalReason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RemovalReason.Descriptor instead.
+func (RemovalReason) EnumDescriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{0}
+}
+
 type Verdict int32
 
 const (
@@ -62,11 +117,11 @@ func (x Verdict) String() string {
 }
 
 func (Verdict) Descriptor() protoreflect.EnumDescriptor {
-	return file_fairlead_v1_view_proto_enumTypes[0].Descriptor()
+	return file_fairlead_v1_view_proto_enumTypes[1].Descriptor()
 }
 
 func (Verdict) Type() protoreflect.EnumType {
-	return &file_fairlead_v1_view_proto_enumTypes[0]
+	return &file_fairlead_v1_view_proto_enumTypes[1]
 }
 
 func (x Verdict) Number() protoreflect.EnumNumber {
@@ -75,7 +130,7 @@ func (x Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Verdict.Descriptor instead.
 func (Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{0}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{1}
 }
 
 type FollowRequest struct {
@@ -2032,8 +2087,8 @@ type ViewChange struct {
 	Deleted bool `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	Empty   bool `protobuf:"varint,6,opt,name=empty,proto3" json:"empty,omitempty"`
 	// Put are endpoints that are new or otherwise, by id.
-	Put  []*Endpoint `protobuf:"bytes,7,rep,name=put,proto3" json:"put,omitempty"`
-	Gone []string    `protobuf:"bytes,8,rep,name=gone,proto3" json:"gone,omitempty"`
+	Put  []*Endpoint        `protobuf:"bytes,7,rep,name=put,proto3" json:"put,omitempty"`
+	Gone []*EndpointRemoval `protobuf:"bytes,8,rep,name=gone,proto3" json:"gone,omitempty"`
 	// Marks are all that there are, unless same_marks says that they are the base's.
 	Marks     []*ZoneMark `protobuf:"bytes,9,rep,name=marks,proto3" json:"marks,omitempty"`
 	SameMarks bool        `protobuf:"varint,10,opt,name=same_marks,json=sameMarks,proto3" json:"same_marks,omitempty"`
@@ -2045,22 +2100,11 @@ type ViewChange struct {
 	// Shed says that more is known than is told here: what takes no traffic from
 	// trouble waits, because more changes than can be sent.
 	Shed bool `protobuf:"varint,13,opt,name=shed,proto3" json:"shed,omitempty"`
-	// AllowedCallers of the service's policy, all of them: who passes the view on
-	// passes it to no others. None is everyone.
-	AllowedCallers []string `protobuf:"bytes,14,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
-	// AnyZone of the service's policy: callers pick from all zones alike. Else they
-	// prefer their own.
-	AnyZone bool `protobuf:"varint,15,opt,name=any_zone,json=anyZone,proto3" json:"any_zone,omitempty"`
-	// Tags of the service's route, all of them, by name.
-	Tags []*RouteTag `protobuf:"bytes,16,rep,name=tags,proto3" json:"tags,omitempty"`
-	// Shares of the service's route, all of them; none is not known.
-	Shares []*RouteShare `protobuf:"bytes,17,rep,name=shares,proto3" json:"shares,omitempty"`
-	// The fraction of endpoints, in thousandths, that a client keeps in rotation when health would
-	// remove more. 0 means one half; -1 means that there is no floor.
-	GuardFloor int32 `protobuf:"zigzag32,18,opt,name=guard_floor,json=guardFloor,proto3" json:"guard_floor,omitempty"`
+	// Absent if the attributes are those of the base.
+	Attributes *ViewAttributes `protobuf:"bytes,14,opt,name=attributes,proto3" json:"attributes,omitempty"`
 	// Epoch of the view, where it is another than the welcome's: a relay may hold
 	// a view of an earlier leader.
-	Epoch         *Epoch `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch         *Epoch `protobuf:"bytes,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2144,7 +2188,7 @@ func (x *ViewChange) GetPut() []*Endpoint {
 	return nil
 }
 
-func (x *ViewChange) GetGone() []string {
+func (x *ViewChange) GetGone() []*EndpointRemoval {
 	if x != nil {
 		return x.Gone
 	}
@@ -2186,39 +2230,11 @@ func (x *ViewChange) GetShed() bool {
 	return false
 }
 
-func (x *ViewChange) GetAllowedCallers() []string {
+func (x *ViewChange) GetAttributes() *ViewAttributes {
 	if x != nil {
-		return x.AllowedCallers
+		return x.Attributes
 	}
 	return nil
-}
-
-func (x *ViewChange) GetAnyZone() bool {
-	if x != nil {
-		return x.AnyZone
-	}
-	return false
-}
-
-func (x *ViewChange) GetTags() []*RouteTag {
-	if x != nil {
-		return x.Tags
-	}
-	return nil
-}
-
-func (x *ViewChange) GetShares() []*RouteShare {
-	if x != nil {
-		return x.Shares
-	}
-	return nil
-}
-
-func (x *ViewChange) GetGuardFloor() int32 {
-	if x != nil {
-		return x.GuardFloor
-	}
-	return 0
 }
 
 func (x *ViewChange) GetEpoch() *Epoch {
@@ -2226,6 +2242,169 @@ func (x *ViewChange) GetEpoch() *Epoch {
 		return x.Epoch
 	}
 	return nil
+}
+
+// ViewAttributes are the parts of a view that come from the service's policy and route. New
+// service-level content belongs here: clients preserve unknown fields of this message, but not
+// those of ViewChange. See docs/adr/0039 before adding a field.
+type ViewAttributes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of http, http2, grpc and tcp. Empty means http.
+	Protocol string            `protobuf:"bytes,1,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Owner    string            `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Labels   map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The identities that may subscribe, also enforced by relays and agents. If empty, all may.
+	AllowedCallers []string `protobuf:"bytes,4,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
+	// Disables the clients' preference for their own zone.
+	AnyZone bool `protobuf:"varint,5,opt,name=any_zone,json=anyZone,proto3" json:"any_zone,omitempty"`
+	// The fraction of endpoints, in thousandths, that a client keeps in rotation when health would
+	// remove more. 0 means one half; -1 means that there is no floor.
+	GuardFloor int32 `protobuf:"varint,6,opt,name=guard_floor,json=guardFloor,proto3" json:"guard_floor,omitempty"`
+	// Sorted by name.
+	Tags          []*RouteTag   `protobuf:"bytes,7,rep,name=tags,proto3" json:"tags,omitempty"`
+	Shares        []*RouteShare `protobuf:"bytes,8,rep,name=shares,proto3" json:"shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewAttributes) Reset() {
+	*x = ViewAttributes{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewAttributes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewAttributes) ProtoMessage() {}
+
+func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
+func (*ViewAttributes) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ViewAttributes) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *ViewAttributes) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *ViewAttributes) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetAllowedCallers() []string {
+	if x != nil {
+		return x.AllowedCallers
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetAnyZone() bool {
+	if x != nil {
+		return x.AnyZone
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetGuardFloor() int32 {
+	if x != nil {
+		return x.GuardFloor
+	}
+	return 0
+}
+
+func (x *ViewAttributes) GetTags() []*RouteTag {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetShares() []*RouteShare {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+// EndpointRemoval drops an endpoint from a view.
+type EndpointRemoval struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// SOURCE or PLANNED. Unspecified if the removal is older than the sender's history.
+	Reason        RemovalReason `protobuf:"varint,2,opt,name=reason,proto3,enum=fairlead.v1.RemovalReason" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndpointRemoval) Reset() {
+	*x = EndpointRemoval{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndpointRemoval) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndpointRemoval) ProtoMessage() {}
+
+func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
+func (*EndpointRemoval) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *EndpointRemoval) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *EndpointRemoval) GetReason() RemovalReason {
+	if x != nil {
+		return x.Reason
+	}
+	return RemovalReason_REMOVAL_REASON_UNSPECIFIED
 }
 
 // RouteTag is a name for some of the revisions that a service's route leads to.
@@ -2239,7 +2418,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2251,7 +2430,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2264,7 +2443,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RouteTag) GetName() string {
@@ -2292,7 +2471,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2483,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2496,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -2349,7 +2528,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2540,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2553,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RelayTally) GetServices() []*ServiceTally {
@@ -2414,7 +2593,7 @@ type ServiceTally struct {
 
 func (x *ServiceTally) Reset() {
 	*x = ServiceTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2605,7 @@ func (x *ServiceTally) String() string {
 func (*ServiceTally) ProtoMessage() {}
 
 func (x *ServiceTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2618,7 @@ func (x *ServiceTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceTally.ProtoReflect.Descriptor instead.
 func (*ServiceTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ServiceTally) GetService() string {
@@ -2503,7 +2682,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2515,7 +2694,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2528,7 +2707,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -2566,7 +2745,7 @@ type RosterWanted struct {
 
 func (x *RosterWanted) Reset() {
 	*x = RosterWanted{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2757,7 @@ func (x *RosterWanted) String() string {
 func (*RosterWanted) ProtoMessage() {}
 
 func (x *RosterWanted) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2770,7 @@ func (x *RosterWanted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterWanted.ProtoReflect.Descriptor instead.
 func (*RosterWanted) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RosterWanted) GetAsk() uint64 {
@@ -2630,7 +2809,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2821,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2834,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Roster) GetAsk() uint64 {
@@ -2713,7 +2892,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +2904,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +2917,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -2837,13 +3016,16 @@ type Endpoint struct {
 	Weight        uint32  `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
 	Verdict       Verdict `protobuf:"varint,6,opt,name=verdict,proto3,enum=fairlead.v1.Verdict" json:"verdict,omitempty"`
 	HealthUnknown bool    `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
+	Region        string  `protobuf:"bytes,8,opt,name=region,proto3" json:"region,omitempty"`
+	// HEALTH or OVERRIDE if the weight is 0.
+	RemovalReason RemovalReason `protobuf:"varint,9,opt,name=removal_reason,json=removalReason,proto3,enum=fairlead.v1.RemovalReason" json:"removal_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +3037,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +3050,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Endpoint) GetId() string {
@@ -2920,6 +3102,20 @@ func (x *Endpoint) GetHealthUnknown() bool {
 	return false
 }
 
+func (x *Endpoint) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+func (x *Endpoint) GetRemovalReason() RemovalReason {
+	if x != nil {
+		return x.RemovalReason
+	}
+	return RemovalReason_REMOVAL_REASON_UNSPECIFIED
+}
+
 // ZoneMark is what callers are told of one group in one zone.
 type ZoneMark struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2936,7 +3132,7 @@ type ZoneMark struct {
 
 func (x *ZoneMark) Reset() {
 	*x = ZoneMark{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2948,7 +3144,7 @@ func (x *ZoneMark) String() string {
 func (*ZoneMark) ProtoMessage() {}
 
 func (x *ZoneMark) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2961,7 +3157,7 @@ func (x *ZoneMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneMark.ProtoReflect.Descriptor instead.
 func (*ZoneMark) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ZoneMark) GetGroup() string {
@@ -3138,7 +3334,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12(\n" +
 	"\x05doors\x18\v \x01(\v2\x12.fairlead.v1.DoorsR\x05doors\"M\n" +
 	"\x14SubscriptionsRefused\x125\n" +
-	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.RefusedRouteR\bservices\"\xea\x04\n" +
+	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.RefusedRouteR\bservices\"\x84\x04\n" +
 	"\n" +
 	"ViewChange\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1d\n" +
@@ -3148,22 +3344,35 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\acounter\x18\x04 \x01(\x04R\acounter\x12\x18\n" +
 	"\adeleted\x18\x05 \x01(\bR\adeleted\x12\x14\n" +
 	"\x05empty\x18\x06 \x01(\bR\x05empty\x12'\n" +
-	"\x03put\x18\a \x03(\v2\x15.fairlead.v1.EndpointR\x03put\x12\x12\n" +
-	"\x04gone\x18\b \x03(\tR\x04gone\x12+\n" +
+	"\x03put\x18\a \x03(\v2\x15.fairlead.v1.EndpointR\x03put\x120\n" +
+	"\x04gone\x18\b \x03(\v2\x1c.fairlead.v1.EndpointRemovalR\x04gone\x12+\n" +
 	"\x05marks\x18\t \x03(\v2\x15.fairlead.v1.ZoneMarkR\x05marks\x12\x1d\n" +
 	"\n" +
 	"same_marks\x18\n" +
 	" \x01(\bR\tsameMarks\x12\x16\n" +
 	"\x06digest\x18\v \x01(\fR\x06digest\x12\x16\n" +
 	"\x06nature\x18\f \x01(\rR\x06nature\x12\x12\n" +
-	"\x04shed\x18\r \x01(\bR\x04shed\x12'\n" +
-	"\x0fallowed_callers\x18\x0e \x03(\tR\x0eallowedCallers\x12\x19\n" +
-	"\bany_zone\x18\x0f \x01(\bR\aanyZone\x12)\n" +
-	"\x04tags\x18\x10 \x03(\v2\x15.fairlead.v1.RouteTagR\x04tags\x12/\n" +
-	"\x06shares\x18\x11 \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12\x1f\n" +
-	"\vguard_floor\x18\x12 \x01(\x11R\n" +
-	"guardFloor\x12(\n" +
-	"\x05epoch\x18\x14 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"<\n" +
+	"\x04shed\x18\r \x01(\bR\x04shed\x12;\n" +
+	"\n" +
+	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
+	"attributes\x12(\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xff\x02\n" +
+	"\x0eViewAttributes\x12\x1a\n" +
+	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
+	"\x06labels\x18\x03 \x03(\v2'.fairlead.v1.ViewAttributes.LabelsEntryR\x06labels\x12'\n" +
+	"\x0fallowed_callers\x18\x04 \x03(\tR\x0eallowedCallers\x12\x19\n" +
+	"\bany_zone\x18\x05 \x01(\bR\aanyZone\x12\x1f\n" +
+	"\vguard_floor\x18\x06 \x01(\x05R\n" +
+	"guardFloor\x12)\n" +
+	"\x04tags\x18\a \x03(\v2\x15.fairlead.v1.RouteTagR\x04tags\x12/\n" +
+	"\x06shares\x18\b \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
+	"\x0fEndpointRemoval\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
+	"\x06reason\x18\x02 \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\x06reason\"<\n" +
 	"\bRouteTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\trevisions\x18\x02 \x03(\tR\trevisions\"D\n" +
@@ -3209,7 +3418,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"refused_ms\x18\v \x01(\x04R\trefusedMs\x12+\n" +
 	"\x04away\x18\f \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\xd3\x01\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xae\x02\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -3217,13 +3426,21 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12.\n" +
 	"\averdict\x18\x06 \x01(\x0e2\x14.fairlead.v1.VerdictR\averdict\x12%\n" +
-	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\"\x8f\x01\n" +
+	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\x12\x16\n" +
+	"\x06region\x18\b \x01(\tR\x06region\x12A\n" +
+	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\"\x8f\x01\n" +
 	"\bZoneMark\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12/\n" +
 	"\x13degraded_confidence\x18\x03 \x01(\bR\x12degradedConfidence\x12\x18\n" +
 	"\acounted\x18\x04 \x01(\rR\acounted\x12\x0e\n" +
-	"\x02in\x18\x05 \x01(\rR\x02in*{\n" +
+	"\x02in\x18\x05 \x01(\rR\x02in*\x9e\x01\n" +
+	"\rRemovalReason\x12\x1e\n" +
+	"\x1aREMOVAL_REASON_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15REMOVAL_REASON_HEALTH\x10\x01\x12\x19\n" +
+	"\x15REMOVAL_REASON_SOURCE\x10\x02\x12\x1a\n" +
+	"\x16REMOVAL_REASON_PLANNED\x10\x03\x12\x1b\n" +
+	"\x17REMOVAL_REASON_OVERRIDE\x10\x04*{\n" +
 	"\aVerdict\x12\x17\n" +
 	"\x13VERDICT_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10VERDICT_ELIGIBLE\x10\x01\x12\x14\n" +
@@ -3247,121 +3464,130 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_view_proto_rawDescData
 }
 
-var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_fairlead_v1_view_proto_goTypes = []any{
-	(Verdict)(0),                 // 0: fairlead.v1.Verdict
-	(*FollowRequest)(nil),        // 1: fairlead.v1.FollowRequest
-	(*FollowHello)(nil),          // 2: fairlead.v1.FollowHello
-	(*Held)(nil),                 // 3: fairlead.v1.Held
-	(*FollowAck)(nil),            // 4: fairlead.v1.FollowAck
-	(*RefusedRoute)(nil),         // 5: fairlead.v1.RefusedRoute
-	(*FollowBeat)(nil),           // 6: fairlead.v1.FollowBeat
-	(*WaitingRequests)(nil),      // 7: fairlead.v1.WaitingRequests
-	(*FollowGoodbye)(nil),        // 8: fairlead.v1.FollowGoodbye
-	(*FollowResponse)(nil),       // 9: fairlead.v1.FollowResponse
-	(*FollowWelcome)(nil),        // 10: fairlead.v1.FollowWelcome
-	(*FollowRefusal)(nil),        // 11: fairlead.v1.FollowRefusal
-	(*RouteDelta)(nil),           // 12: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),     // 13: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),           // 14: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),       // 15: fairlead.v1.SubscribeHello
-	(*AwayReport)(nil),           // 16: fairlead.v1.AwayReport
-	(*SubscriptionEdit)(nil),     // 17: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),         // 18: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),         // 19: fairlead.v1.ViewsApplied
-	(*AppliedView)(nil),          // 20: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),    // 21: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),          // 22: fairlead.v1.ViewChanges
-	(*Doors)(nil),                // 23: fairlead.v1.Doors
-	(*SubscribeWelcome)(nil),     // 24: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRefused)(nil), // 25: fairlead.v1.SubscriptionsRefused
-	(*ViewChange)(nil),           // 26: fairlead.v1.ViewChange
-	(*RouteTag)(nil),             // 27: fairlead.v1.RouteTag
-	(*RouteShare)(nil),           // 28: fairlead.v1.RouteShare
-	(*RelayTally)(nil),           // 29: fairlead.v1.RelayTally
-	(*ServiceTally)(nil),         // 30: fairlead.v1.ServiceTally
-	(*VersionTally)(nil),         // 31: fairlead.v1.VersionTally
-	(*RosterWanted)(nil),         // 32: fairlead.v1.RosterWanted
-	(*Roster)(nil),               // 33: fairlead.v1.Roster
-	(*RosterEntry)(nil),          // 34: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),             // 35: fairlead.v1.Endpoint
-	(*ZoneMark)(nil),             // 36: fairlead.v1.ZoneMark
-	(*Epoch)(nil),                // 37: fairlead.v1.Epoch
-	(*Version)(nil),              // 38: fairlead.v1.Version
-	(*durationpb.Duration)(nil),  // 39: google.protobuf.Duration
-	(*Route)(nil),                // 40: fairlead.v1.Route
+	(RemovalReason)(0),           // 0: fairlead.v1.RemovalReason
+	(Verdict)(0),                 // 1: fairlead.v1.Verdict
+	(*FollowRequest)(nil),        // 2: fairlead.v1.FollowRequest
+	(*FollowHello)(nil),          // 3: fairlead.v1.FollowHello
+	(*Held)(nil),                 // 4: fairlead.v1.Held
+	(*FollowAck)(nil),            // 5: fairlead.v1.FollowAck
+	(*RefusedRoute)(nil),         // 6: fairlead.v1.RefusedRoute
+	(*FollowBeat)(nil),           // 7: fairlead.v1.FollowBeat
+	(*WaitingRequests)(nil),      // 8: fairlead.v1.WaitingRequests
+	(*FollowGoodbye)(nil),        // 9: fairlead.v1.FollowGoodbye
+	(*FollowResponse)(nil),       // 10: fairlead.v1.FollowResponse
+	(*FollowWelcome)(nil),        // 11: fairlead.v1.FollowWelcome
+	(*FollowRefusal)(nil),        // 12: fairlead.v1.FollowRefusal
+	(*RouteDelta)(nil),           // 13: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),     // 14: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),           // 15: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),       // 16: fairlead.v1.SubscribeHello
+	(*AwayReport)(nil),           // 17: fairlead.v1.AwayReport
+	(*SubscriptionEdit)(nil),     // 18: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),         // 19: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),         // 20: fairlead.v1.ViewsApplied
+	(*AppliedView)(nil),          // 21: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),    // 22: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),          // 23: fairlead.v1.ViewChanges
+	(*Doors)(nil),                // 24: fairlead.v1.Doors
+	(*SubscribeWelcome)(nil),     // 25: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRefused)(nil), // 26: fairlead.v1.SubscriptionsRefused
+	(*ViewChange)(nil),           // 27: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),       // 28: fairlead.v1.ViewAttributes
+	(*EndpointRemoval)(nil),      // 29: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),             // 30: fairlead.v1.RouteTag
+	(*RouteShare)(nil),           // 31: fairlead.v1.RouteShare
+	(*RelayTally)(nil),           // 32: fairlead.v1.RelayTally
+	(*ServiceTally)(nil),         // 33: fairlead.v1.ServiceTally
+	(*VersionTally)(nil),         // 34: fairlead.v1.VersionTally
+	(*RosterWanted)(nil),         // 35: fairlead.v1.RosterWanted
+	(*Roster)(nil),               // 36: fairlead.v1.Roster
+	(*RosterEntry)(nil),          // 37: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),             // 38: fairlead.v1.Endpoint
+	(*ZoneMark)(nil),             // 39: fairlead.v1.ZoneMark
+	nil,                          // 40: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                // 41: fairlead.v1.Epoch
+	(*Version)(nil),              // 42: fairlead.v1.Version
+	(*durationpb.Duration)(nil),  // 43: google.protobuf.Duration
+	(*Route)(nil),                // 44: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
-	2,  // 0: fairlead.v1.FollowRequest.hello:type_name -> fairlead.v1.FollowHello
-	4,  // 1: fairlead.v1.FollowRequest.ack:type_name -> fairlead.v1.FollowAck
-	6,  // 2: fairlead.v1.FollowRequest.beat:type_name -> fairlead.v1.FollowBeat
-	8,  // 3: fairlead.v1.FollowRequest.goodbye:type_name -> fairlead.v1.FollowGoodbye
-	3,  // 4: fairlead.v1.FollowHello.serves:type_name -> fairlead.v1.Held
-	3,  // 5: fairlead.v1.FollowHello.keeps:type_name -> fairlead.v1.Held
-	37, // 6: fairlead.v1.FollowHello.epoch:type_name -> fairlead.v1.Epoch
-	38, // 7: fairlead.v1.Held.version:type_name -> fairlead.v1.Version
-	3,  // 8: fairlead.v1.FollowAck.serves:type_name -> fairlead.v1.Held
-	3,  // 9: fairlead.v1.FollowAck.keeps:type_name -> fairlead.v1.Held
-	5,  // 10: fairlead.v1.FollowAck.refused:type_name -> fairlead.v1.RefusedRoute
-	39, // 11: fairlead.v1.RefusedRoute.retry:type_name -> google.protobuf.Duration
-	7,  // 12: fairlead.v1.FollowBeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	39, // 13: fairlead.v1.FollowBeat.age:type_name -> google.protobuf.Duration
-	10, // 14: fairlead.v1.FollowResponse.welcome:type_name -> fairlead.v1.FollowWelcome
-	12, // 15: fairlead.v1.FollowResponse.routes:type_name -> fairlead.v1.RouteDelta
-	6,  // 16: fairlead.v1.FollowResponse.beat:type_name -> fairlead.v1.FollowBeat
-	11, // 17: fairlead.v1.FollowResponse.refusal:type_name -> fairlead.v1.FollowRefusal
-	37, // 18: fairlead.v1.FollowWelcome.epoch:type_name -> fairlead.v1.Epoch
-	39, // 19: fairlead.v1.FollowRefusal.retry:type_name -> google.protobuf.Duration
-	38, // 20: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	38, // 21: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	37, // 22: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	40, // 23: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	15, // 24: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	17, // 25: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	19, // 26: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	6,  // 27: fairlead.v1.SubscribeRequest.beat:type_name -> fairlead.v1.FollowBeat
-	29, // 28: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	33, // 29: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	14, // 30: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	16, // 31: fairlead.v1.SubscribeHello.away:type_name -> fairlead.v1.AwayReport
-	18, // 32: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	3,  // 33: fairlead.v1.Subscription.held:type_name -> fairlead.v1.Held
-	20, // 34: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	24, // 35: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	26, // 36: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	25, // 37: fairlead.v1.SubscribeResponse.refused:type_name -> fairlead.v1.SubscriptionsRefused
-	6,  // 38: fairlead.v1.SubscribeResponse.beat:type_name -> fairlead.v1.FollowBeat
-	11, // 39: fairlead.v1.SubscribeResponse.refusal:type_name -> fairlead.v1.FollowRefusal
-	32, // 40: fairlead.v1.SubscribeResponse.roster_wanted:type_name -> fairlead.v1.RosterWanted
-	23, // 41: fairlead.v1.SubscribeResponse.doors:type_name -> fairlead.v1.Doors
-	22, // 42: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	26, // 43: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	39, // 44: fairlead.v1.Doors.spread:type_name -> google.protobuf.Duration
-	37, // 45: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	39, // 46: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	23, // 47: fairlead.v1.SubscribeWelcome.doors:type_name -> fairlead.v1.Doors
-	5,  // 48: fairlead.v1.SubscriptionsRefused.services:type_name -> fairlead.v1.RefusedRoute
-	35, // 49: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	36, // 50: fairlead.v1.ViewChange.marks:type_name -> fairlead.v1.ZoneMark
-	27, // 51: fairlead.v1.ViewChange.tags:type_name -> fairlead.v1.RouteTag
-	28, // 52: fairlead.v1.ViewChange.shares:type_name -> fairlead.v1.RouteShare
-	37, // 53: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	30, // 54: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.ServiceTally
-	39, // 55: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	31, // 56: fairlead.v1.ServiceTally.versions:type_name -> fairlead.v1.VersionTally
-	34, // 57: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	16, // 58: fairlead.v1.RosterEntry.away:type_name -> fairlead.v1.AwayReport
-	0,  // 59: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	1,  // 60: fairlead.v1.ViewService.Follow:input_type -> fairlead.v1.FollowRequest
-	13, // 61: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	9,  // 62: fairlead.v1.ViewService.Follow:output_type -> fairlead.v1.FollowResponse
-	21, // 63: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	62, // [62:64] is the sub-list for method output_type
-	60, // [60:62] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	3,  // 0: fairlead.v1.FollowRequest.hello:type_name -> fairlead.v1.FollowHello
+	5,  // 1: fairlead.v1.FollowRequest.ack:type_name -> fairlead.v1.FollowAck
+	7,  // 2: fairlead.v1.FollowRequest.beat:type_name -> fairlead.v1.FollowBeat
+	9,  // 3: fairlead.v1.FollowRequest.goodbye:type_name -> fairlead.v1.FollowGoodbye
+	4,  // 4: fairlead.v1.FollowHello.serves:type_name -> fairlead.v1.Held
+	4,  // 5: fairlead.v1.FollowHello.keeps:type_name -> fairlead.v1.Held
+	41, // 6: fairlead.v1.FollowHello.epoch:type_name -> fairlead.v1.Epoch
+	42, // 7: fairlead.v1.Held.version:type_name -> fairlead.v1.Version
+	4,  // 8: fairlead.v1.FollowAck.serves:type_name -> fairlead.v1.Held
+	4,  // 9: fairlead.v1.FollowAck.keeps:type_name -> fairlead.v1.Held
+	6,  // 10: fairlead.v1.FollowAck.refused:type_name -> fairlead.v1.RefusedRoute
+	43, // 11: fairlead.v1.RefusedRoute.retry:type_name -> google.protobuf.Duration
+	8,  // 12: fairlead.v1.FollowBeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	43, // 13: fairlead.v1.FollowBeat.age:type_name -> google.protobuf.Duration
+	11, // 14: fairlead.v1.FollowResponse.welcome:type_name -> fairlead.v1.FollowWelcome
+	13, // 15: fairlead.v1.FollowResponse.routes:type_name -> fairlead.v1.RouteDelta
+	7,  // 16: fairlead.v1.FollowResponse.beat:type_name -> fairlead.v1.FollowBeat
+	12, // 17: fairlead.v1.FollowResponse.refusal:type_name -> fairlead.v1.FollowRefusal
+	41, // 18: fairlead.v1.FollowWelcome.epoch:type_name -> fairlead.v1.Epoch
+	43, // 19: fairlead.v1.FollowRefusal.retry:type_name -> google.protobuf.Duration
+	42, // 20: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	42, // 21: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	41, // 22: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	44, // 23: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	16, // 24: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	18, // 25: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	20, // 26: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	7,  // 27: fairlead.v1.SubscribeRequest.beat:type_name -> fairlead.v1.FollowBeat
+	32, // 28: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	36, // 29: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	15, // 30: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	17, // 31: fairlead.v1.SubscribeHello.away:type_name -> fairlead.v1.AwayReport
+	19, // 32: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 33: fairlead.v1.Subscription.held:type_name -> fairlead.v1.Held
+	21, // 34: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	25, // 35: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	27, // 36: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	26, // 37: fairlead.v1.SubscribeResponse.refused:type_name -> fairlead.v1.SubscriptionsRefused
+	7,  // 38: fairlead.v1.SubscribeResponse.beat:type_name -> fairlead.v1.FollowBeat
+	12, // 39: fairlead.v1.SubscribeResponse.refusal:type_name -> fairlead.v1.FollowRefusal
+	35, // 40: fairlead.v1.SubscribeResponse.roster_wanted:type_name -> fairlead.v1.RosterWanted
+	24, // 41: fairlead.v1.SubscribeResponse.doors:type_name -> fairlead.v1.Doors
+	23, // 42: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	27, // 43: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	43, // 44: fairlead.v1.Doors.spread:type_name -> google.protobuf.Duration
+	41, // 45: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	43, // 46: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	24, // 47: fairlead.v1.SubscribeWelcome.doors:type_name -> fairlead.v1.Doors
+	6,  // 48: fairlead.v1.SubscriptionsRefused.services:type_name -> fairlead.v1.RefusedRoute
+	38, // 49: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	29, // 50: fairlead.v1.ViewChange.gone:type_name -> fairlead.v1.EndpointRemoval
+	39, // 51: fairlead.v1.ViewChange.marks:type_name -> fairlead.v1.ZoneMark
+	28, // 52: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	41, // 53: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	40, // 54: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	30, // 55: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	31, // 56: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	0,  // 57: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	33, // 58: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.ServiceTally
+	43, // 59: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	34, // 60: fairlead.v1.ServiceTally.versions:type_name -> fairlead.v1.VersionTally
+	37, // 61: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	17, // 62: fairlead.v1.RosterEntry.away:type_name -> fairlead.v1.AwayReport
+	1,  // 63: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 64: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 65: fairlead.v1.ViewService.Follow:input_type -> fairlead.v1.FollowRequest
+	14, // 66: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	10, // 67: fairlead.v1.ViewService.Follow:output_type -> fairlead.v1.FollowResponse
+	22, // 68: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	67, // [67:69] is the sub-list for method output_type
+	65, // [65:67] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -3406,8 +3632,8 @@ func file_fairlead_v1_view_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   36,
+			NumEnums:      2,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -228,7 +228,7 @@ func TestTheFirstRequestForAServiceWaitsAtMostASecondAndOnlyWhereItIsAskedTo(t *
 func TestACallerOfAnAgentCannotResolvePickOrReportWhatThePolicyForbids(t *testing.T) {
 	p := resolvertest.New(t)
 	only := func(allowed ...string) {
-		p.Publish(view.Service{Name: "payments", Endpoints: []view.Endpoint{resolvertest.Endpoint("i1", "127.0.0.1:9")}, Callers: allowed})
+		p.Publish(view.Service{Name: "payments", Endpoints: []view.Endpoint{resolvertest.Endpoint("i1", "127.0.0.1:9")}, Attributes: view.Attributes{Callers: allowed}})
 	}
 	only()
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web", "token-of-the-job": "job"}})

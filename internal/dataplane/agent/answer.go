@@ -51,7 +51,7 @@ func (a *Agent) Pick(ctx context.Context, req *connect.Request[fairleadv1.PickRe
 	e := p.Endpoint()
 	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Pick: a.picks.add(workload, m.GetService(), p)}
 	if r.View != nil {
-		out.Version = wire.VersionText(r.View.Version)
+		out.Version, out.Protocol = wire.VersionText(r.View.Version), string(r.View.Protocol)
 	}
 	return connect.NewResponse(out), nil
 }

@@ -12,7 +12,7 @@ import (
 
 func TestAPickOfAnAgentByATagIsOfTheRevisionsThatItNames(t *testing.T) {
 	p := resolvertest.New(t)
-	v := view.Service{Name: "payments", Tags: []view.Tag{{Name: "canary", Revisions: []string{"new"}}}}
+	v := view.Service{Name: "payments", Attributes: view.Attributes{Tags: []view.Tag{{Name: "canary", Revisions: []string{"new"}}}}}
 	for i, revision := range []string{"old", "old", "new"} {
 		e := resolvertest.Endpoint(fmt.Sprint("i", i), "127.0.0.1:9")
 		e.Revision = revision

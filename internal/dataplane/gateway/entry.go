@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // exchange is one caller's request on its way through the gateway. They are
@@ -166,6 +167,12 @@ func (x *exchange) choose() *shard {
 		return nil
 	}
 	x.group = svc.splits[i].Group
+	if v := svc.shards[i].view.Load(); v != nil && v.Protocol != "" && v.Protocol != view.HTTP {
+		x.fail(http.StatusNotImplemented, "unsupported-protocol", fmt.Sprintf(
+			"service %s uses protocol %s, but the gateway supports only http; run `fairlead resolve %[1]s` to list its endpoints",
+			svc.name, v.Protocol))
+		return nil
+	}
 	return svc.shards[i]
 }
 

@@ -39,6 +39,8 @@ type shard struct {
 	q   *dispatch.Queue
 	// answers counts those that began to come, of any of its instances.
 	answers atomic.Uint64
+	// view is the latest view of the service, or nil.
+	view atomic.Pointer[view.Service]
 	// room is told of demand.
 	room *room
 }
@@ -128,6 +130,7 @@ func (rm *room) shardLocked(k dispatch.Key) *shard {
 	if sh == nil {
 		sh = &shard{key: k, q: rm.newQueue(), room: rm}
 		sh.q.Consider(dispatch.StandingsOf(rm.views[k.Service], k.Group, rm.zone))
+		sh.view.Store(rm.views[k.Service])
 		rm.shards[k] = sh
 	}
 	return sh

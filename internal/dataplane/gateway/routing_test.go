@@ -78,6 +78,7 @@ func TestAnInstanceOfAnotherLifeOfARevisionsNameAnswersNobody(t *testing.T) {
 	ro := route("hello", 1)
 	ro.Splits[0].Minted = []string{"new"}
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Minted: "old", Address: r.backend(answerWith("old"))}, 100)
+	h.offer(instance{ID: "c", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("no UID"))}, 100)
 	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Minted: "new", Address: r.backend(answerWith("new"))}, 1)
 	r.tables.publish(1, ro)
 	h.synced()
@@ -86,9 +87,10 @@ func TestAnInstanceOfAnotherLifeOfARevisionsNameAnswersNobody(t *testing.T) {
 			t.Fatalf("answered %d %q, want the new life", resp.StatusCode, body)
 		}
 	}
-	ro.Splits[0].Minted = nil // a table from before there were identities
+	ro.Splits[0].Minted = nil // the revision record is unreadable
 	r.tables.publish(2, ro)
 	h.gone("b")
+	h.gone("c")
 	h.synced()
 	if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 || body != "old" {
 		t.Errorf("by its name alone: answered %d %q", resp.StatusCode, body)

@@ -17,6 +17,7 @@ func (rm *room) see(v *view.Service) {
 	rm.views[v.Name] = v
 	for k, sh := range rm.shards {
 		if k.Service == v.Name {
+			sh.view.Store(v)
 			sh.mu.Lock()
 			sh.obey(sh.q.Consider(dispatch.StandingsOf(v, k.Group, rm.zone)), nil)
 			sh.mu.Unlock()

@@ -23,7 +23,8 @@ import (
 //     or has no instances by intent.
 //   - Health removals (endpoints listed with weight 0) within ten minutes cannot take the
 //     service below the view's [GuardFloor]. An endpoint that is no longer listed was removed by
-//     its source or by plan: it leaves at once and does not count towards the floor.
+//     its source or by plan: it leaves at once and does not count towards the floor. The
+//     same applies to an endpoint removed by an override.
 //   - Under another incarnation nothing is explained by its absence.
 //   - What another region says is not taken: its callers are others.
 type HeldService struct {
@@ -149,8 +150,9 @@ func (h *HeldService) inherit(before *HeldService) {
 func (h *HeldService) taken(before *HeldService, now time.Duration) (taken []view.Endpoint) {
 	h.left = map[string]time.Duration{}
 	explained := func(id string) bool {
-		_, listed := h.told.Endpoint(id)
-		return !listed && !h.inherited[id]
+		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
+		e, listed := h.told.Endpoint(id)
+		return e.RemovalReason == view.RemovedByOverride || !listed && !h.inherited[id]
 	}
 	for id, at := range before.left {
 		if t, _ := h.told.Endpoint(id); !t.In() && !explained(id) && now-at <= takenWindow {

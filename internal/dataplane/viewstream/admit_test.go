@@ -46,8 +46,8 @@ func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
 	}
 	for _, name := range []string{"service/web", "caller/batch", "gateway/gw", "relay/r1"} {
 		r := subscribe(t, dial(), name, nil).welcome().add("payments")
-		if c := r.change(); c.Service != "payments" || strings.Join(c.Callers, " ") != "service/web caller/batch" {
-			t.Errorf("%s is sent %s, which allows %v", name, c.Service, c.Callers)
+		if c := r.change(); c.Service != "payments" || strings.Join(c.Attributes.Callers, " ") != "service/web caller/batch" {
+			t.Errorf("%s is sent %s, which allows %v", name, c.Service, c.Attributes.Callers)
 		}
 	}
 	if got := holders(s, "payments"); refused.Load() != 1 || strings.Contains(got, "other") {

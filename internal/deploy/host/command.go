@@ -10,7 +10,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
@@ -181,7 +180,7 @@ func (h *Host) stop(st service.Stop) error {
 	defer lock.Unlock()
 	h.mu.Lock()
 	s := h.slots[st.Slot]
-	if s == nil || s.rec.Stop != nil || !routetable.SameLife(st.Minted, s.rec.Assignment.Minted) {
+	if s == nil || s.rec.Stop != nil || st.Minted != s.rec.Assignment.Minted {
 		h.mu.Unlock()
 		return nil
 	}
@@ -199,7 +198,7 @@ func (h *Host) stop(st service.Stop) error {
 }
 
 // sameLife says that two assignments of a slot are of one life of its name.
-func sameLife(a, b service.Assignment) bool { return routetable.SameLife(a.Minted, b.Minted) }
+func sameLife(a, b service.Assignment) bool { return a.Minted == b.Minted }
 
 func equalAssignments(a, b service.Assignment) bool {
 	return reflect.DeepEqual(normal(a), normal(b))

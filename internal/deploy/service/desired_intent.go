@@ -4,24 +4,21 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"reflect"
 	"slices"
 	"strconv"
+
+	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 )
 
-// Digest names the template's intent: "sha256:" and 64 hex digits, over its
-// canonical JSON, keyed so that a guessed environment cannot be confirmed by
-// it. Two templates of one intent have one digest under one key.
+// Digest identifies the template's content as "sha256:" and 64 hex digits. It is keyed, so that
+// it cannot be used to confirm a guessed environment. The field numbers are those of common.proto.
 func (t Template) Digest(key string) string {
-	// encoding/json orders the names of a map; Template holds nothing else
-	// that has two forms, but for the empty environment.
-	b, err := json.Marshal(t.clone())
-	if err != nil { // a Template holds nothing that JSON cannot say
-		panic("service: cannot encode a template: " + err.Error())
-	}
 	mac := hmac.New(sha256.New, []byte(key))
-	mac.Write(b)
+	mac.Write(canonical.Message{}.List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
+		Text(5, t.ReadyPath).Text(6, t.User).Int(7, int64(t.Concurrency)).
+		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
+		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent))
 	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
 }
 

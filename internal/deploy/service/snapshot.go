@@ -232,13 +232,13 @@ func (r Revision) Assignment(slot string, dwell time.Duration) Assignment {
 
 // Owns says that a process was started for the revision, in this life of its name.
 func (r Revision) Owns(i workload.Instance) bool {
-	return i.Revision == r.Name && routetable.SameLife(i.Minted, r.Minted)
+	return i.Revision == r.Name && i.Minted == r.Minted
 }
 
 // Processes in one of the revision's slots, as reported. Those of another life
 // of its name are none of its own.
 func (r Revision) Processes(slot string, w *World) []workload.Instance {
-	other := func(i workload.Instance) bool { return !routetable.SameLife(i.Minted, r.Minted) }
+	other := func(i workload.Instance) bool { return i.Minted != r.Minted }
 	if list := w.Instances[slot]; !slices.ContainsFunc(list, other) {
 		return list // as ever, and cheaply
 	}

@@ -47,7 +47,7 @@ type Assignment struct {
 // is held or Drain has passed, then 10 s later SIGKILL.
 type Stop struct {
 	Slot string `json:"slot"`
-	// Minted, where set, spares the slot of another life of its name.
+	// Minted spares the slot of another life of its name.
 	Minted string        `json:"minted,omitempty"`
 	Drain  time.Duration `json:"drain"` // zero means 30 s
 	// KeepLogs retains the end of the slot's logs after its processes are removed.

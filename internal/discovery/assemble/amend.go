@@ -153,12 +153,9 @@ func (a *Assembler) recount(r *arrangement, members []Member, changed []int32) b
 
 // endpoint is how the view shows a member that has a place in it.
 func (r *arrangement) endpoint(m *Member, i int32) view.Endpoint {
-	g, e := &r.gathered[r.of[i]], m.Endpoint
-	switch {
-	case r.facts[i]&isIn != 0, r.facts[i]&isCounted != 0 && g.DegradedConfidence:
-		e.Weight = m.weight(r.settled[g.set] > 0, g.DegradedConfidence)
-	default:
-		e.Weight = 0
+	g := &r.gathered[r.of[i]]
+	if r.facts[i]&isIn != 0 || r.facts[i]&isCounted != 0 && g.DegradedConfidence {
+		return m.endpoint(m.weight(r.settled[g.set] > 0, g.DegradedConfidence))
 	}
-	return e
+	return m.endpoint(0)
 }

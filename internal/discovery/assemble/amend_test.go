@@ -104,7 +104,7 @@ func TestAChangeThatIsOutOfOrderIsRefused(t *testing.T) {
 	for name, c := range map[string]viewdiff.Change{
 		"put":   {Put: []view.Endpoint{{ID: "b"}, {ID: "a"}}},
 		"twice": {Put: []view.Endpoint{{ID: "a"}, {ID: "a"}}},
-		"gone":  {Gone: []string{"b", "a"}},
+		"gone":  {Gone: []view.Removal{{ID: "b"}, {ID: "a"}}},
 	} {
 		c.Service = "s"
 		made := view.Service{Name: "s", Endpoints: c.Put}

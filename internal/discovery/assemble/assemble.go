@@ -22,6 +22,20 @@ type Member struct {
 	// EverReady, Terminating and Removed (by its authority) are facts of the
 	// registry. Only who was once ready and is meant to stay is counted.
 	EverReady, Terminating, Removed bool
+	// Overridden is set if an operator has taken the instance out of rotation.
+	Overridden bool
+}
+
+// endpoint returns the member as it is published with the given weight.
+func (m *Member) endpoint(weight int) view.Endpoint {
+	e := m.Endpoint
+	e.Weight = weight
+	if weight == 0 && m.Overridden {
+		e.RemovalReason = view.RemovedByOverride
+	} else if weight == 0 {
+		e.RemovalReason = view.RemovedByHealth
+	}
+	return e
 }
 
 func (m *Member) counted() bool { return m.EverReady && !m.Terminating && !m.Removed }
@@ -105,9 +119,7 @@ func (r *arrangement) endpoints(members []Member, weights []int) []view.Endpoint
 	out := make([]view.Endpoint, 0, n)
 	for i, w := range weights {
 		if w != absent {
-			e := members[i].Endpoint
-			e.Weight = w
-			r.at[i], out = int32(len(out)), append(out, e)
+			r.at[i], out = int32(len(out)), append(out, members[i].endpoint(w))
 		}
 	}
 	return out

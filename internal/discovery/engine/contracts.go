@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -87,6 +86,5 @@ func (t *term) inForce(name string) eligibility.Contract {
 func (t *term) contract(name string) {
 	t.known[name] = true
 	t.eval.SetService(name, t.inForce(name), t.policy(name).Guard.Policy())
-	t.eval.SetCallers(name, t.policy(name).AllowedCallers)
-	t.eval.SetZones(name, t.policy(name).Zones == policy.AnyZone)
+	t.eval.SetAttributes(name, t.policy(name).Attributes())
 }

@@ -107,29 +107,17 @@ func (e *Evaluator) SetRoute(r routetable.Route) {
 	e.touched[r.Service] = true
 }
 
-// SetCallers says whom a service's policy allows to hold its view; none is
-// everyone. The next view tells it.
-func (e *Evaluator) SetCallers(name string, allowed []string) {
-	s := e.service(name)
-	if !slices.Equal(s.callers, allowed) {
-		s.callers = slices.Clone(allowed)
-		e.touched[name] = true
-	}
-}
-
-// SetZones says whether a service's callers pick from any zone alike, or prefer
-// their own. The next view tells it.
-func (e *Evaluator) SetZones(name string, any bool) {
-	if s := e.service(name); s.anyZone != any {
-		s.anyZone = any
-		e.touched[name] = true
-	}
+// SetAttributes sets the attributes that come from a service's policy (policy.Policy.Attributes).
+// The evaluator adds the tags, shares and guard floor.
+func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
+	e.service(name).declared = a
+	e.touched[name] = true
 }
 
 // Callers that a service's policy allows; none is everyone.
 func (e *Evaluator) Callers(name string) []string {
 	if s := e.services[name]; s != nil {
-		return s.callers
+		return s.declared.Callers
 	}
 	return nil
 }
@@ -148,7 +136,7 @@ func (e *Evaluator) Forget(name string) {
 func (e *Evaluator) service(name string) *service {
 	s := e.services[name]
 	if s == nil {
-		s = &service{name: name, terms: eligibility.Prepare(eligibility.Default())}
+		s = &service{name: name, region: e.Version.Region, terms: eligibility.Prepare(eligibility.Default())}
 		s.route.Service = name
 		e.services[name] = s
 	}

@@ -1,11 +1,11 @@
 package evaluate
 
 import (
+	"reflect"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -17,7 +17,7 @@ func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100)}})
 	p.run(60, good)
 	first := p.Publish("s", true).View
-	if !viewdiff.EqualShares(first.Shares, []view.Share{{Percent: 100, Revisions: []string{"r"}}}) {
+	if !reflect.DeepEqual(first.Shares, []view.Share{{Percent: 100, Revisions: []string{"r"}}}) {
 		t.Fatalf("the view says %v", first.Shares)
 	}
 
@@ -35,11 +35,11 @@ func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *
 	if e, _ := urgent.View.Endpoint(ended.ID); e.In() || !urgent.Rest {
 		t.Fatalf("the ended one stays, or nothing waits: %+v", urgent.View)
 	}
-	if _, there := urgent.View.Endpoint("z-new"); there || !viewdiff.EqualShares(urgent.View.Shares, first.Shares) {
+	if _, there := urgent.View.Endpoint("z-new"); there || !reflect.DeepEqual(urgent.View.Shares, first.Shares) {
 		t.Errorf("before the canary's endpoint (there: %t) the shares are %v", there, urgent.View.Shares)
 	}
 	all := p.Publish("s", true).View
-	if _, there := all.Endpoint("z-new"); !there || !viewdiff.EqualShares(all.Shares, []view.Share{{Percent: 50, Revisions: []string{"r"}}, {Percent: 50, Revisions: []string{"new"}}}) {
+	if _, there := all.Endpoint("z-new"); !there || !reflect.DeepEqual(all.Shares, []view.Share{{Percent: 50, Revisions: []string{"r"}}, {Percent: 50, Revisions: []string{"new"}}}) {
 		t.Errorf("with it (there: %t) the shares are %v", there, all.Shares)
 	}
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100), split("new", 0)}})

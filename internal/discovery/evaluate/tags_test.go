@@ -37,7 +37,7 @@ func TestATagThatMovesReachesTheViewThoughNoInstanceChanges(t *testing.T) {
 	if got := after.Tagged("canary"); len(got) != 1 || got[0] != "new" {
 		t.Errorf("the view says of the tag %v", got)
 	}
-	if after.Version == before.Version || after.Sum != before.Sum {
+	if after.Version == before.Version || after.Sum == before.Sum {
 		t.Errorf("it is told as %s after %s", after.Version, before.Version)
 	}
 	plane := resolvertest.New(t)

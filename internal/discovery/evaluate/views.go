@@ -37,13 +37,18 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	out := Published{Assembly: s.assemble()}
 	target := &out.Assembly.View
 	target.Empty = target.Empty || (s.removalConfirmed || s.evicted) && len(target.Endpoints) == 0
+	// The new attributes are set last, so that the digests below compare only the other content.
+	if s.published != nil {
+		target.Attributes = s.published.Attributes
+	}
+	attributes := s.attributes()
+	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
 	way := out.Assembly.From(s.published)
 	way.Seal()
 	switch {
-	case s.published != nil && s.published.Sum == target.Sum && s.told(s.published):
+	case s.published != nil && s.published.Sum == target.Sum && sameAttributes:
 		s.waiting = nil
 		if out.View = s.published; out.View.Shed { // what waited is no more
-			s.tell(target)
 			e.issue(s, target)
 			out.View, out.Changed, out.Nature = target, true, viewdiff.Adds
 		}
@@ -52,13 +57,13 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 		return out // nothing is known yet, which is no view
 	}
 	if s.published != nil {
-		left := way.Left()
+		left := way.Removed()
 		if !all && !s.overtaken(left) {
 			trouble := way.Urgent(s.planned)
 			urgent := trouble.View()
 			viewdiff.Seal(urgent, s.published)
 			if out.Rest = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
-				urgent.Sum == target.Sum && !s.told(s.published); out.Rest {
+				urgent.Sum == target.Sum && !sameAttributes; out.Rest {
 				s.wait(left)
 			}
 			switch {
@@ -72,13 +77,14 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 			target.Shed = out.Rest && e.Sheds
 		}
 	}
+	target.Removed = s.removals(way.Removed())
 	if !out.Rest {
 		s.waiting = nil
 	}
-	s.tell(target)
 	if out.Rest { // the endpoints that the new shares are of may be among what waits
-		target.Shares = s.published.Shares
+		attributes.Shares = s.published.Shares
 	}
+	viewdiff.SetAttributes(target, attributes)
 	out.Nature = way.Kind(s.planned)
 	e.issue(s, target)
 	out.View, out.Changed = target, true
@@ -95,17 +101,23 @@ func (e *Evaluator) SetEvicted(name string, evicted bool) {
 	}
 }
 
-// tell puts into a view what its service's policy and its route say to callers.
-func (s *service) tell(v *view.Service) {
-	v.Callers, v.AnyZone, v.Tags, v.Shares = s.callers, s.anyZone, s.tags, s.shares
-	v.GuardFloor = s.assembler.Floor()
+// attributes returns the attributes for the next view.
+func (s *service) attributes() view.Attributes {
+	a := s.declared
+	a.Tags, a.Shares, a.GuardFloor = s.tags, s.shares, s.assembler.Floor()
+	return a
 }
 
-// told says whether a view says that.
-func (s *service) told(v *view.Service) bool {
-	return v.AnyZone == s.anyZone && slices.Equal(v.Callers, s.callers) &&
-		v.GuardFloor == s.assembler.Floor() &&
-		viewdiff.EqualTags(v.Tags, s.tags) && viewdiff.EqualShares(v.Shares, s.shares)
+// removals returns the reasons why endpoints are no longer listed.
+func (s *service) removals(removed []view.Endpoint) (out []view.Removal) {
+	for _, e := range removed {
+		reason := view.RemovedBySource
+		if s.waiting[e.ID] || s.planned(e.ID) {
+			reason = view.RemovedByPlan
+		}
+		out = append(out, view.Removal{ID: e.ID, Reason: reason})
+	}
+	return out
 }
 
 // issue gives a view the next number.
@@ -129,6 +141,7 @@ func (e *Evaluator) Lead(epoch view.Epoch) (again []*view.Service) {
 			continue
 		}
 		v := *s.published
+		v.Removed = nil
 		e.issue(s, &v)
 		again = append(again, &v)
 	}
@@ -190,9 +203,9 @@ type service struct {
 	profiled  int64 // the tick from which its profile is what it is
 	assembler assemble.Assembler
 	route     routetable.Route
-	routed    bool     // the route was set: it is the plane's word
-	callers   []string // that its policy allows; none is everyone
-	anyZone   bool     // its policy has callers pick from any zone
+	routed    bool            // the route was set: it is the plane's word
+	declared  view.Attributes // from the policy
+	region    string
 	tags      []view.Tag
 	shares    []view.Share
 	instances []*instance       // by identity, once gathered
@@ -251,12 +264,12 @@ func (s *service) gather() (changed []int32) {
 func (s *service) member(x *instance) assemble.Member {
 	return assemble.Member{
 		Endpoint: view.Endpoint{
-			ID: x.row.ID, Revision: x.row.Revision, Address: x.row.Address, Zone: x.row.Zone,
+			ID: x.row.ID, Revision: x.row.Revision, Address: x.row.Address, Region: s.region, Zone: x.row.Zone,
 			Weight: int(x.state.Weight), Verdict: verdicts[x.state.Verdict],
 			HealthUnknown: !s.terms.Profile.Probe && !s.terms.Profile.Self,
 		},
 		Ramp: int(x.state.Ramped(s.terms)), Settled: x.state.Settled(s.terms),
-		EverReady: x.row.EverReady, Terminating: x.row.Terminating, Removed: x.row.Gone,
+		EverReady: x.row.EverReady, Terminating: x.row.Terminating, Removed: x.row.Gone, Overridden: x.held,
 	}
 }
 

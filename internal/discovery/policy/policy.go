@@ -1,5 +1,5 @@
-// Package policy defines a service's discovery policy: its owner, zone preference, fraction
-// guard, slow start and allowed callers.
+// Package policy defines a service's discovery policy: its owner, labels, protocol, zone
+// preference, fraction guard, slow start and allowed callers.
 package policy
 
 import (
@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // ZonePolicy is which zone a caller picks from.
@@ -23,9 +24,11 @@ const (
 // Policy is what an owner decides about a service, beside what shall run and
 // how its health is read. [DefaultPolicy] is that of a service without one.
 type Policy struct {
-	Owner string     `json:"owner,omitempty"` // who is told, for people
-	Zones ZonePolicy `json:"zonePolicy"`
-	Guard Guard      `json:"guard"`
+	Owner    string            `json:"owner,omitempty"` // who is told, for people
+	Labels   map[string]string `json:"labels,omitempty"`
+	Protocol view.Protocol     `json:"protocol"`
+	Zones    ZonePolicy        `json:"zonePolicy"`
+	Guard    Guard             `json:"guard"`
 	// Ramp in place of the health contract's; nil leaves it to that.
 	Ramp *Ramp `json:"ramp,omitempty"`
 	// AllowedCallers are "role/name", "role/*" or "agent/name/workload"; none is
@@ -48,7 +51,15 @@ type Ramp struct {
 
 // DefaultPolicy of a service that declares none: open to everyone.
 func DefaultPolicy() Policy {
-	return Policy{Zones: PreferZone, Guard: Guard{Fraction: 0.5, Mode: assemble.ServeAll}}
+	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: Guard{Fraction: 0.5, Mode: assemble.ServeAll}}
+}
+
+// Attributes returns the parts of the policy that are published in the service's view.
+func (p Policy) Attributes() view.Attributes {
+	return view.Attributes{
+		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels,
+		Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
+	}
 }
 
 // Policy is the guard as the assembler takes it.
@@ -80,6 +91,9 @@ func (p Policy) Check() error {
 		}
 	}
 	wrong(len(p.Owner) > mostOwner, "owner has %d bytes: use at most %d", len(p.Owner), mostOwner)
+	all = append(all, checkLabels(p.Labels)...)
+	wrong(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
+		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	wrong(p.Zones != PreferZone && p.Zones != AnyZone, "zonePolicy %q: use prefer or any", p.Zones)
 	wrong(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForPerson, assemble.Honour}, p.Guard.Mode), "guard.mode %q: use serve-all, hold or honour", p.Guard.Mode)
 	f := p.Guard.Fraction

@@ -2,14 +2,12 @@ package routetable
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/json"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -25,21 +23,23 @@ func sameSplit(a, b Split) bool {
 		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.Minted, b.Minted)
 }
 
-// DigestOf is the digest of one route. An absent list and an empty one are the
-// same content. A field that is added later and left zero changes no digest.
+// DigestOf returns the digest of one route. The field numbers are those of common.proto.
 func DigestOf(r Route) viewdiff.Digest {
-	for i, s := range r.Splits {
-		if s.Allowed == nil {
-			r.Splits = slices.Clone(r.Splits)
-			r.Splits[i].Allowed = []string{}
-		}
+	buf := make(canonical.Message, 0, 256)
+	m := make(canonical.Message, 0, 512).
+		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
+	for _, s := range r.Splits {
+		m = m.Nested(5, buf.Text(1, s.Revision).Int(2, int64(s.Percent)).Text(3, s.Group).
+			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.Minted).Raw(s.Unrecognized))
 	}
-	b, err := json.Marshal(r)
-	if err != nil { // a Route holds nothing that JSON cannot say
-		panic("view: cannot encode a route: " + err.Error())
+	if l := r.Limits; l != (Limits{}) {
+		m = m.Nested(6, buf.Int(1, int64(l.MaxWaiting)).Duration(2, l.FirstByte).Duration(3, l.Drain).
+			Bool(4, l.Idempotent).Raw(l.Unrecognized))
 	}
-	sum := sha256.Sum256(b)
-	return viewdiff.Digest{binary.BigEndian.Uint64(sum[:8]), binary.BigEndian.Uint64(sum[8:16])}
+	for _, s := range r.Revoked {
+		m = m.Nested(7, buf.Text(1, s.Revision).Int(2, int64(s.Start)).Int(3, int64(s.End)).Raw(s.Unrecognized))
+	}
+	return viewdiff.Hash(m.Raw(r.Unrecognized))
 }
 
 // Route is one service's entry of the route table: the document that was
@@ -59,7 +59,8 @@ type Route struct {
 	Splits []Split `json:"splits,omitempty"`
 	Limits Limits  `json:"limits"`
 	// Revoked lists the slots of the routed revisions that must no longer receive requests.
-	Revoked []SlotRange `json:"revoked,omitempty"`
+	Revoked      []SlotRange    `json:"revoked,omitempty"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
 // Split sends a share of a service's requests to a request group.
@@ -72,31 +73,27 @@ type Split struct {
 	// Allowed are the revisions whose instances may lease from the group
 	// under this table. Never empty.
 	Allowed []string `json:"allowed"`
-	// Minted says, for each of Allowed in its order, which life of its name is
-	// meant: names begin anew when a service is made again. Missing or empty
-	// means any.
+	// Minted holds the UID of each revision in Allowed, because names are reused when a service
+	// is recreated. It is empty if there is no readable revision record; the name then suffices.
 	Minted []string `json:"minted,omitempty"`
 	// Tag, when set, makes TAG---HOST lead to this split alone.
 	Tag string `json:"tag,omitempty"`
 	// Hold lets nobody lease from the group, Allowed or not: requests wait
 	// while one revision gives way to another that cannot run beside it.
-	Hold bool `json:"hold,omitempty"`
+	Hold         bool           `json:"hold,omitempty"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
 // Allows says that an instance of a revision, of one life of its name, may
 // lease from the group, holds aside.
 func (s Split) Allows(revision, minted string) bool {
 	for i, name := range s.Allowed {
-		if name == revision && (i >= len(s.Minted) || SameLife(s.Minted[i], minted)) {
+		if name == revision && (i >= len(s.Minted) || s.Minted[i] == minted) {
 			return true
 		}
 	}
 	return false
 }
-
-// SameLife compares what identifies two lives of one name. Records and
-// processes from before there were identities have none, and match any.
-func SameLife(a, b string) bool { return a == b || a == "" || b == "" }
 
 // Limits bound what waits and how long. Zero fields mean the defaults.
 type Limits struct {
@@ -108,7 +105,8 @@ type Limits struct {
 	// Drain is how long what was leased before a handover may go on; zero means 30 s.
 	Drain time.Duration `json:"drain,omitempty"`
 	// Idempotent declares every method of the service safe to send again.
-	Idempotent bool `json:"idempotent,omitempty"`
+	Idempotent   bool           `json:"idempotent,omitempty"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
 // Defaults of Limits.
@@ -121,16 +119,17 @@ const (
 // Shares of the route, in its order; nil where it leads nowhere.
 func (r Route) Shares() (shares []view.Share) {
 	for _, s := range r.Splits {
-		shares = append(shares, view.Share{s.Percent, slices.Sorted(slices.Values(s.Allowed))})
+		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed))})
 	}
 	return shares
 }
 
 // SlotRange is the slots of a revision with Start <= index < End.
 type SlotRange struct {
-	Revision string `json:"revision"`
-	Start    int    `json:"start"`
-	End      int    `json:"end"`
+	Revision     string         `json:"revision"`
+	Start        int            `json:"start"`
+	End          int            `json:"end"`
+	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
 // SlotIndex returns the index in a slot ID of the form REVISION.INDEX.
@@ -155,7 +154,7 @@ func (r Route) Revokes(slot string) bool {
 func (r Route) Tags() (tags []view.Tag) {
 	for _, s := range r.Splits {
 		if s.Tag != "" {
-			tags = append(tags, view.Tag{s.Tag, slices.Sorted(slices.Values(s.Allowed))})
+			tags = append(tags, view.Tag{Name: s.Tag, Revisions: slices.Sorted(slices.Values(s.Allowed))})
 		}
 	}
 	slices.SortFunc(tags, func(a, b view.Tag) int { return cmp.Compare(a.Name, b.Name) })

@@ -4,45 +4,43 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Change leads from one version of a service's view to another, endpoint by
-// endpoint.
+// Errors from applying an update. After ErrBase or ErrDigest, a client requests a full update.
+var (
+	ErrBase      = errors.New("the update is based on a different version")
+	ErrDigest    = errors.New("the content does not match its digest")
+	ErrMalformed = errors.New("malformed update")
+)
+
+// Change updates a service's view from one version to another.
 type Change struct {
-	Service  string
-	Base, To view.Version // zero Base: all that is held is replaced
-	Epoch    view.Epoch
-	Deleted  bool
-	Empty    bool
-	Put      []view.Endpoint // new or otherwise, by ID
-	Gone     []string        // identities, sorted
-	Marks    []view.ZoneMark // all of them: they are few
-	// SameMarks says that the marks are those of Base, instead.
-	SameMarks bool
-	Digest    Digest // of what results
-	// ChangeKind is what the change does, and Shed is the view's.
-	Nature ChangeKind
-	Shed   bool
-	// Callers, AnyZone, GuardFloor, Tags and Shares are the view's.
-	Callers    []string
-	AnyZone    bool
-	GuardFloor view.GuardFloor
-	Tags       []view.Tag
-	Shares     []view.Share
+	Service              string
+	Base, To             view.Version // Base is zero in a full update
+	Epoch                view.Epoch
+	Deleted, Empty, Shed bool
+	Attributes           *view.Attributes // nil if unchanged
+	Put                  []view.Endpoint  // added or modified, sorted by ID
+	Gone                 []view.Removal   // sorted by ID
+	Marks                []view.ZoneMark  // the complete list, unless SameMarks is set
+	SameMarks            bool
+	Digest               Digest // of the resulting view
+	Nature               ChangeKind
 }
 
-// Full says that the change replaces all that is held.
+// Full reports whether the change replaces the whole view.
 func (c *Change) Full() bool { return c.Base.Zero() }
 
-// ChangeFrom leads from old to s; from nil, or from another incarnation, it is
-// the whole view.
-func NewChange(old, s *view.Service) Change {
+// NewChange returns the change from old to s, or a full update if old is nil or from another
+// incarnation. If the change coalesces several versions, skipped holds their Removed lists,
+// oldest first.
+func NewChange(old, s *view.Service, skipped ...[]view.Removal) Change {
 	c := Change{
 		Service: s.Name, To: s.Version, Epoch: s.Epoch, Deleted: s.Deleted, Empty: s.Empty,
-		Marks: s.Marks, Digest: DigestOf(s), Shed: s.Shed, Callers: s.Callers, AnyZone: s.AnyZone,
-		GuardFloor: s.GuardFloor, Tags: s.Tags, Shares: s.Shares,
+		Shed: s.Shed, Attributes: &s.Attributes, Marks: s.Marks, Digest: DigestOf(s),
 	}
 	if old == nil || old.Version.Zero() || old.Version.Against(s.Version) == view.Foreign {
 		c.Put = s.Endpoints
@@ -52,80 +50,81 @@ func NewChange(old, s *view.Service) Change {
 	if slices.Equal(old.Marks, s.Marks) {
 		c.Marks, c.SameMarks = nil, true
 	}
-	for was, is := range Differing(old.Endpoints, s.Endpoints) {
-		if is != nil {
-			c.Put = append(c.Put, *is)
+	if EqualAttributes(&old.Attributes, &s.Attributes) {
+		c.Attributes = nil
+	}
+	for before, after := range Differing(old.Endpoints, s.Endpoints) {
+		if after != nil {
+			c.Put = append(c.Put, *after)
 		} else {
-			c.Gone = append(c.Gone, was.ID)
+			c.Gone = append(c.Gone, view.Removal{ID: before.ID})
+		}
+	}
+	for _, r := range append(slices.Concat(skipped...), s.Removed...) {
+		if i, ok := slices.BinarySearchFunc(c.Gone, r, compareRemovals); ok {
+			c.Gone[i] = r
 		}
 	}
 	return c
 }
 
-// Apply makes the view that c leads to; s stays as it is, and may be nil. The
-// error is ErrBase or ErrDigest, wrapped: ask for the whole view then; or
-// ErrMalformed.
+func compareRemovals(a, b view.Removal) int { return strings.Compare(a.ID, b.ID) }
+
+// Apply returns the view that results from applying c to s. s may be nil and is not modified.
 func Apply(s *view.Service, c Change) (*view.Service, error) {
-	if !c.ordered() {
-		return nil, fmt.Errorf("cannot apply the view %s of %s: what it names is not in order: %w", c.To, c.Service, ErrMalformed)
+	fail := func(err error) (*view.Service, error) {
+		return nil, fmt.Errorf("cannot apply view %s of %s: %w", c.To, c.Service, err)
 	}
 	out := &view.Service{
 		Name: c.Service, Version: c.To, Epoch: c.Epoch, Deleted: c.Deleted, Empty: c.Empty,
-		Shed: c.Shed, Callers: slices.Clone(c.Callers), AnyZone: c.AnyZone, GuardFloor: c.GuardFloor,
-		Tags: c.Tags, Shares: c.Shares, Marks: slices.Clone(c.Marks),
+		Shed: c.Shed, Marks: slices.Clone(c.Marks), Removed: c.Gone,
 	}
-	if c.Full() {
+	switch {
+	case !c.sorted():
+		return fail(fmt.Errorf("%w: endpoints are unsorted or duplicated", ErrMalformed))
+	case c.Full():
 		out.Endpoints = slices.Clone(c.Put)
-	} else {
-		if s == nil || s.Version != c.Base {
-			return nil, fmt.Errorf("cannot apply the view %s of %s: %w", c.To, c.Service, ErrBase)
-		}
-		out.Endpoints = Merge(s.Endpoints, c.Put, c.Gone)
+	case s == nil || s.Version != c.Base:
+		return fail(ErrBase)
+	default:
+		out.Endpoints, out.Attributes = Merge(s.Endpoints, c.Put, c.Gone), s.Attributes
 		if c.SameMarks {
 			out.Marks = s.Marks
 		}
 	}
-	Seal(out, s)
-	if out.Sum != c.Digest {
-		return nil, fmt.Errorf("cannot apply the view %s of %s: %w", c.To, c.Service, ErrDigest)
+	if c.Attributes != nil {
+		out.Attributes = *c.Attributes
+	}
+	if Seal(out, s); out.Sum != c.Digest {
+		return fail(ErrDigest)
 	}
 	return out, nil
 }
 
-// ordered says that nobody is named twice, and everybody in order.
-func (c *Change) ordered() bool {
+func (c *Change) sorted() bool {
 	for i := 1; i < len(c.Put); i++ {
 		if c.Put[i-1].ID >= c.Put[i].ID {
 			return false
 		}
 	}
-	return slices.IsSorted(c.Gone)
+	return slices.IsSortedFunc(c.Gone, compareRemovals)
 }
 
-// merge is the held endpoints without those that are gone, and with those that
-// are put. All three are sorted, and name nobody twice.
-func Merge(held, put []view.Endpoint, gone []string) []view.Endpoint {
-	out := make([]view.Endpoint, 0, len(held)+len(put))
-	for i := range held {
-		id := held[i].ID
+// Merge returns base with gone removed and put added or replaced. All three are sorted by ID.
+func Merge(base, put []view.Endpoint, gone []view.Removal) []view.Endpoint {
+	out := make([]view.Endpoint, 0, len(base)+len(put))
+	for i := range base {
+		id := base[i].ID
 		for len(put) > 0 && put[0].ID < id {
 			out, put = append(out, put[0]), put[1:]
 		}
-		for len(gone) > 0 && gone[0] < id {
+		for len(gone) > 0 && gone[0].ID < id {
 			gone = gone[1:]
 		}
-		if len(put) > 0 && put[0].ID == id || len(gone) > 0 && gone[0] == id {
+		if len(put) > 0 && put[0].ID == id || len(gone) > 0 && gone[0].ID == id {
 			continue
 		}
-		out = append(out, held[i])
+		out = append(out, base[i])
 	}
 	return append(out, put...)
 }
-
-// What is wrong with a delta that does not fit what is held; the answer to
-// both is to ask for a full table.
-var (
-	ErrBase      = errors.New("the delta starts from another version")
-	ErrDigest    = errors.New("the content is not what its digest says")
-	ErrMalformed = errors.New("malformed update")
-)

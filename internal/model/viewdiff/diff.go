@@ -1,123 +1,119 @@
+// Package viewdiff compares views, builds and applies the changes between them, and computes the
+// digests with which clients verify the result. It has no clock, I/O or goroutines.
 package viewdiff
 
 import (
+	"iter"
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Diff is what differs between two views of a service, found once for all who ask.
+// Diff is the difference between two views of a service. It is computed once and shared.
 type Diff struct {
 	from, to *view.Service // from may be nil
-	pairs    []pair        // by ID
+	pairs    []pair        // sorted by ID
 }
 
-// pair is an endpoint that is not the same in both; one that lacks it has nil.
-type pair struct{ was, is *view.Endpoint }
+// pair is an endpoint that differs. A side on which it is not listed is nil.
+type pair struct{ before, after *view.Endpoint }
 
-// Between two views; from may be nil.
+// Between compares two views. from may be nil.
 func Between(from, to *view.Service) Diff {
-	w := Diff{from: from, to: to}
-	if from == nil {
-		return w
+	d := Diff{from: from, to: to}
+	if from != nil {
+		for before, after := range Differing(from.Endpoints, to.Endpoints) {
+			d.pairs = append(d.pairs, pair{before, after})
+		}
 	}
-	for was, is := range Differing(from.Endpoints, to.Endpoints) {
-		w.pairs = append(w.pairs, pair{was, is})
-	}
-	return w
+	return d
 }
 
 // BetweenAt is Between for views with the same endpoints that differ only at the given indexes.
 func BetweenAt(from, to *view.Service, indexes []int32) Diff {
-	w := Diff{from: from, to: to}
-	for _, at := range indexes {
-		if was, is := &from.Endpoints[at], &to.Endpoints[at]; *was != *is {
-			w.pairs = append(w.pairs, pair{was, is})
+	d := Diff{from: from, to: to}
+	for _, i := range indexes {
+		if before, after := &from.Endpoints[i], &to.Endpoints[i]; *before != *after {
+			d.pairs = append(d.pairs, pair{before, after})
 		}
 	}
-	return w
+	return d
 }
 
-// Seal computes the sum of the view that the way leads to. The content must not
-// change after it.
-func (w *Diff) Seal() {
-	s, old := w.to, w.from
+// Seal caches the digest of the target view, whose content must not be modified afterwards.
+func (d *Diff) Seal() {
+	s, old := d.to, d.from
 	if old == nil || old.Sum == (Digest{}) {
 		s.Sum = Digest{}
 		s.Sum = DigestOf(s)
 		return
 	}
-	d := Digest(old.Sum)
+	sum := Digest(old.Sum)
 	if s.Name != old.Name || s.Deleted != old.Deleted || s.Empty != old.Empty || !slices.Equal(s.Marks, old.Marks) {
-		d = d.Sub(rest(old)).Add(rest(s))
+		sum = sum.Sub(statusDigest(old)).Add(statusDigest(s))
 	}
-	for _, p := range w.pairs {
-		if p.was != nil {
-			d = d.Sub(endpointDigest(p.was))
-		}
-		if p.is != nil {
-			d = d.Add(endpointDigest(p.is))
-		}
+	if !EqualAttributes(&old.Attributes, &s.Attributes) {
+		sum = sum.Sub(attributesDigest(&old.Attributes)).Add(attributesDigest(&s.Attributes))
 	}
-	s.Sum = d
-}
-
-// Left are the endpoints that the way leaves behind.
-func (w *Diff) Left() (left []view.Endpoint) {
-	for _, p := range w.pairs {
-		if p.is == nil {
-			left = append(left, *p.was)
+	for _, p := range d.pairs {
+		if p.before != nil {
+			sum = sum.Sub(endpointDigest(p.before))
+		}
+		if p.after != nil {
+			sum = sum.Add(endpointDigest(p.after))
 		}
 	}
-	return left
+	s.Sum = sum
 }
 
-// ChangeKind is what the way does.
-func (w *Diff) Kind(planned Planned) (n ChangeKind) {
-	if w.from == nil {
-		return Adds
-	}
-	if newlyTripped(w.from.Marks, w.to.Marks) {
-		n = Withdraws
-	}
-	for _, p := range w.pairs {
-		switch {
-		case p.is == nil && planned(p.was.ID):
-			n |= Removes
-		case p.is == nil && !p.was.In(): // it carried nothing
-		case p.is == nil || p.was != nil && lowered(p.was, p.is):
-			n |= Withdraws
-		default:
-			n |= Adds
+// Removed returns the endpoints that the target view no longer lists.
+func (d *Diff) Removed() (removed []view.Endpoint) {
+	for _, p := range d.pairs {
+		if p.after == nil {
+			removed = append(removed, *p.before)
 		}
 	}
-	if n == 0 {
-		n = Adds
-	}
-	return n
+	return removed
 }
 
-// UrgentChanges is what of the way is urgent.
-func (w *Diff) Urgent(planned Planned) UrgentChanges {
-	t := UrgentChanges{published: w.from, target: w.to, tripped: newlyTripped(w.from.Marks, w.to.Marks)}
-	for _, p := range w.pairs {
-		switch {
-		case p.was == nil:
-		case p.is == nil && p.was.In() && !planned(p.was.ID):
-			t.gone = append(t.gone, p.was.ID)
-		case p.is != nil && lowered(p.was, p.is):
-			t.lowered = append(t.lowered, *p.is)
+// Differing yields the endpoints that differ between two sorted lists. A side on which an
+// endpoint is not listed is nil.
+func Differing(from, to []view.Endpoint) iter.Seq2[*view.Endpoint, *view.Endpoint] {
+	return func(yield func(before, after *view.Endpoint) bool) {
+		i, k := 0, 0
+		for i < len(from) || k < len(to) {
+			var before, after *view.Endpoint
+			switch {
+			case i < len(from) && k < len(to) && from[i] == to[k]:
+				i, k = i+1, k+1
+				continue
+			case k == len(to) || i < len(from) && from[i].ID < to[k].ID:
+				before, i = &from[i], i+1
+			case i == len(from) || from[i].ID > to[k].ID:
+				after, k = &to[k], k+1
+			default:
+				before, after, i, k = &from[i], &to[k], i+1, k+1
+			}
+			if !yield(before, after) {
+				return
+			}
 		}
 	}
-	return t
 }
 
-// EqualTags says whether two lists say the same.
-func EqualTags(a, b []view.Tag) bool {
-	return slices.EqualFunc(a, b, func(x, y view.Tag) bool { return x.Name == y.Name && slices.Equal(x.Revisions, y.Revisions) })
+// EqualAttributes reports whether a and b have the same content.
+func EqualAttributes(a, b *view.Attributes) bool {
+	return a.Protocol == b.Protocol && a.Owner == b.Owner && maps.Equal(a.Labels, b.Labels) &&
+		slices.Equal(a.Callers, b.Callers) && a.AnyZone == b.AnyZone && a.GuardFloor == b.GuardFloor &&
+		slices.EqualFunc(a.Tags, b.Tags, equalTag) && slices.EqualFunc(a.Shares, b.Shares, equalShare) &&
+		a.Unrecognized == b.Unrecognized
 }
 
-// EqualShares says whether two lists say the same.
-func EqualShares(a, b []view.Share) bool {
-	return slices.EqualFunc(a, b, func(x, y view.Share) bool { return x.Percent == y.Percent && slices.Equal(x.Revisions, y.Revisions) })
+func equalTag(a, b view.Tag) bool {
+	return a.Name == b.Name && slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
+}
+
+func equalShare(a, b view.Share) bool {
+	return a.Percent == b.Percent && slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
 }

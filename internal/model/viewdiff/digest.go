@@ -3,120 +3,125 @@ package viewdiff
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
+	"encoding/hex"
 	"fmt"
-	"iter"
+	"slices"
 	"strconv"
 
+	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Digest is the sum of the digests of a table's routes, so that it can be kept
-// up to date by what changed. Two tables of one content have one digest.
+// Digest identifies the content of a view or route table. It is the sum of the entries' hashes,
+// so it can be updated from the entries that changed.
 type Digest [2]uint64
 
-func (d Digest) String() string { return fmt.Sprintf("%016x%016x", d[0], d[1]) }
+// Hash returns the digest of one entry.
+func Hash(m canonical.Message) Digest {
+	sum := sha256.Sum256(m)
+	return DigestFromBytes([16]byte(sum[:]))
+}
 
-// ParseDigest reads what String wrote; the empty string is the digest of nothing.
+// DigestFromBytes is the inverse of [Digest.Bytes].
+func DigestFromBytes(b [16]byte) Digest {
+	return Digest{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
+}
+
+// ParseDigest is the inverse of [Digest.String]. The empty string is the zero digest.
 func ParseDigest(s string) (Digest, error) {
 	if s == "" {
 		return Digest{}, nil
 	}
-	if len(s) != 32 {
+	b, err := hex.DecodeString(s)
+	if err != nil || len(b) != 16 {
 		return Digest{}, fmt.Errorf("cannot read digest %q: expected 32 hexadecimal digits", s)
 	}
-	var d Digest
-	for i := range d {
-		n, err := strconv.ParseUint(s[16*i:16*i+16], 16, 64)
-		if err != nil {
-			return Digest{}, fmt.Errorf("cannot read digest %q: expected 32 hexadecimal digits", s)
-		}
-		d[i] = n
-	}
-	return d, nil
+	return DigestFromBytes([16]byte(b)), nil
 }
 
+// Bytes returns the digest in big-endian order.
+func (d Digest) Bytes() []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, d[0]), d[1])
+}
+
+func (d Digest) String() string      { return hex.EncodeToString(d.Bytes()) }
 func (d Digest) Add(o Digest) Digest { return Digest{d[0] + o[0], d[1] + o[1]} }
 func (d Digest) Sub(o Digest) Digest { return Digest{d[0] - o[0], d[1] - o[1]} }
 
-// Digest of the content, whatever the version: the sum of its parts' digests.
+// DigestOf returns the digest of a view's content: everything except Version, Epoch, Shed and
+// Removed.
 func DigestOf(s *view.Service) Digest {
 	if s.Sum != (Digest{}) {
 		return s.Sum
 	}
-	d := rest(s)
+	d := statusDigest(s).Add(attributesDigest(&s.Attributes))
 	for i := range s.Endpoints {
 		d = d.Add(endpointDigest(&s.Endpoints[i]))
 	}
 	return d
 }
 
-// Seal computes the sum: by what differs from old, where that has one. The
-// content must not change after it.
+// Seal caches the digest of s, computing it incrementally if old is sealed. old may be nil.
 func Seal(s, old *view.Service) {
-	w := Between(old, s)
-	w.Seal()
+	d := Between(old, s)
+	d.Seal()
 }
 
-// differing goes through what is not the same in both: nil where one of them
-// lacks it.
-func Differing(old, now []view.Endpoint) iter.Seq2[*view.Endpoint, *view.Endpoint] {
-	return func(yield func(was, is *view.Endpoint) bool) {
-		i, k := 0, 0
-		for i < len(old) || k < len(now) {
-			var was, is *view.Endpoint
-			switch {
-			case k == len(now) || i < len(old) && old[i].ID < now[k].ID:
-				was, i = &old[i], i+1
-			case i == len(old) || old[i].ID > now[k].ID:
-				is, k = &now[k], k+1
-			default:
-				was, is, i, k = &old[i], &now[k], i+1, k+1
-			}
-			if was != nil && is != nil && *was == *is {
-				continue
-			}
-			if !yield(was, is) {
-				return
-			}
-		}
+// SetAttributes replaces the attributes of an unpublished view and updates its digest.
+func SetAttributes(s *view.Service, a view.Attributes) {
+	if !EqualAttributes(&s.Attributes, &a) {
+		s.Sum = DigestOf(s).Sub(attributesDigest(&s.Attributes)).Add(attributesDigest(&a))
+		s.Attributes = a
 	}
 }
 
-// rest is the digest of all but the endpoints.
-func rest(s *view.Service) (d Digest) {
-	for i := range s.Marks {
-		d = d.Add(digestOf("mark", &s.Marks[i]))
-	}
-	return d.Add(digestOf("service", &struct {
-		Name           string
-		Deleted, Empty bool
-	}{s.Name, s.Deleted, s.Empty}))
-}
+// The field numbers below are those of view.proto. The first byte distinguishes the entry types.
 
-// digest of an endpoint. A field that is added later comes last, and changes
-// no digest while it is zero.
 func endpointDigest(e *view.Endpoint) Digest {
-	var room [256]byte
-	b := append(room[:0], "endpoint"...)
-	for _, s := range [...]string{e.ID, e.Revision, e.Address, e.Zone, string(e.Verdict)} {
-		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
-	}
-	b = binary.AppendVarint(b, int64(e.Weight))
-	if e.HealthUnknown {
-		b = append(b, 'h')
-	}
-	return digestFrom(sha256.Sum256(b))
+	return Hash(append(make(canonical.Message, 0, 256), 'e').
+		Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
+		Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
+		Text(8, e.Region).Int(9, int64(e.RemovalReason)).Raw(e.Unrecognized))
 }
 
-func digestFrom(sum [32]byte) Digest {
-	return Digest{binary.BigEndian.Uint64(sum[:8]), binary.BigEndian.Uint64(sum[8:16])}
+func statusDigest(s *view.Service) Digest {
+	buf := make(canonical.Message, 0, 256)
+	d := Hash(append(buf, 's').Text(1, s.Name).Bool(5, s.Deleted).Bool(6, s.Empty))
+	for _, z := range s.Marks {
+		d = d.Add(Hash(append(buf, 'z').Text(1, z.Group).Text(2, z.Zone).Bool(3, z.DegradedConfidence).
+			Int(4, int64(z.Counted)).Int(5, int64(z.In)).Raw(z.Unrecognized)))
+	}
+	return d
 }
 
-func digestOf(kind string, x any) Digest {
-	b, err := json.Marshal(x)
-	if err != nil { // the parts of a view hold nothing that JSON cannot say
-		panic("view: cannot encode a " + kind + ": " + err.Error())
+func attributesDigest(a *view.Attributes) Digest {
+	m := canonical.Message{'a'}.Text(1, string(a.Protocol)).Text(2, a.Owner).Map(3, a.Labels).
+		List(4, a.Callers).Bool(5, a.AnyZone).Int(6, int64(a.GuardFloor))
+	for _, t := range a.Tags {
+		m = m.Nested(7, canonical.Message{}.Text(1, t.Name).List(2, t.Revisions).Raw(t.Unrecognized))
 	}
-	return digestFrom(sha256.Sum256(append([]byte(kind), b...)))
+	for _, s := range a.Shares {
+		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
+	}
+	return Hash(m.Raw(a.Unrecognized))
+}
+
+var verdicts = []view.Verdict{"", view.Eligible, view.Degraded, view.Ineligible, view.Unknown}
+
+// VerdictOf returns the verdict with the given enum number. An unrecognized number is preserved
+// as its decimal text.
+func VerdictOf(n int32) view.Verdict {
+	if n >= 0 && int(n) < len(verdicts) {
+		return verdicts[n]
+	}
+	return view.Verdict(strconv.Itoa(int(n)))
+}
+
+// VerdictNumber is the inverse of VerdictOf.
+func VerdictNumber(v view.Verdict) int32 {
+	n := slices.Index(verdicts, v)
+	if n < 0 {
+		n, _ = strconv.Atoi(string(v)) // any other text is encoded as unspecified
+	}
+	return int32(n)
 }

@@ -1,55 +1,99 @@
 package viewdiff
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Planned says that an endpoint leaves by plan: it is asked to stop, or its
-// revision is no longer routed.
+// ChangeKind is a set of flags that describe a change. Zero is treated as Adds.
+type ChangeKind uint8
+
+const (
+	Withdraws ChangeKind = 1 << iota // moves traffic away from failing endpoints
+	Removes                          // removes endpoints by plan
+	Adds                             // adds endpoints, raises weights or changes anything else
+)
+
+// Urgent reports whether the change is sent ahead of others.
+func (k ChangeKind) Urgent() bool { return k&Withdraws != 0 }
+
+// Planned reports whether the removal of an endpoint is planned.
 type Planned func(id string) bool
 
-// UrgentChanges is what of the way from one view to the next takes traffic away from
-// trouble: what left unplanned, what lost weight by its verdict, and where the
-// guard tripped. The rest of the way may wait; a planned removal is of the rest,
-// so that it never passes an addition made before it.
+// Kind classifies the difference.
+func (d *Diff) Kind(planned Planned) (k ChangeKind) {
+	if d.from != nil && newlyTripped(d.from.Marks, d.to.Marks) {
+		k = Withdraws
+	}
+	for _, p := range d.pairs {
+		switch {
+		case p.after == nil && planned(p.before.ID):
+			k |= Removes
+		case p.after == nil && !p.before.In(): // it had no traffic
+		case p.after == nil || p.before != nil && lowered(p.before, p.after):
+			k |= Withdraws
+		default:
+			k |= Adds
+		}
+	}
+	return cmp.Or(k, Adds)
+}
+
+// UrgentChanges is the part of a Diff that cannot be deferred: unplanned removals, weights
+// lowered by health, and guard trips. A planned removal is deferred, so that it never overtakes
+// an earlier addition.
 type UrgentChanges struct {
 	published, target *view.Service
-	lowered           []view.Endpoint // by ID
-	gone              []string        // sorted
+	lowered           []view.Endpoint // sorted by ID
+	gone              []view.Removal  // sorted by ID
 	tripped           bool
 }
 
-// Any says that something is urgent.
-func (t *UrgentChanges) Any() bool { return t.tripped || len(t.gone)+len(t.lowered) > 0 }
-
-// View is the view between the two in which only what is urgent has happened;
-// the published one where nothing is.
-func (t *UrgentChanges) View() *view.Service {
-	if !t.Any() {
-		return t.published
+// Urgent returns the urgent part of the difference.
+func (d *Diff) Urgent(planned Planned) UrgentChanges {
+	u := UrgentChanges{published: d.from, target: d.to, tripped: newlyTripped(d.from.Marks, d.to.Marks)}
+	for _, p := range d.pairs {
+		switch {
+		case p.before == nil:
+		case p.after == nil && p.before.In() && !planned(p.before.ID):
+			u.gone = append(u.gone, view.Removal{ID: p.before.ID})
+		case p.after != nil && lowered(p.before, p.after):
+			u.lowered = append(u.lowered, *p.after)
+		}
 	}
-	out := &view.Service{Name: t.target.Name, Deleted: t.published.Deleted, Empty: t.published.Empty, Marks: t.published.Marks}
-	out.Endpoints = Merge(t.published.Endpoints, t.lowered, t.gone)
-	if t.tripped { // the whole set as the guard returns it, with its mark
-		out.Endpoints, out.Marks = Merge(out.Endpoints, t.target.Endpoints, nil), t.target.Marks
+	return u
+}
+
+// Any reports whether there are urgent changes.
+func (u *UrgentChanges) Any() bool { return u.tripped || len(u.gone)+len(u.lowered) > 0 }
+
+// View returns the published view with only the urgent changes applied.
+func (u *UrgentChanges) View() *view.Service {
+	p := u.published
+	if !u.Any() {
+		return p
+	}
+	out := &view.Service{Name: u.target.Name, Deleted: p.Deleted, Empty: p.Empty, Attributes: p.Attributes, Marks: p.Marks}
+	out.Endpoints = Merge(p.Endpoints, u.lowered, u.gone)
+	if u.tripped { // include the endpoints that the guard restores
+		out.Endpoints, out.Marks = Merge(out.Endpoints, u.target.Endpoints, nil), u.target.Marks
 	}
 	return out
 }
 
-// lowered reports whether evidence took weight from an endpoint. A ramp that
-// begins anew is of the same kind: the instance came back from somewhere. So is
-// what the guard kept in rotation, and keeps no longer.
-func lowered(was, is *view.Endpoint) bool {
-	return is.Weight < was.Weight && (is.Verdict == view.Degraded || is.Verdict != was.Verdict || is.Weight == 0)
+// lowered reports whether an endpoint lost weight because of its health. This includes a restart
+// of slow start after a recovery, and the end of the guard's protection.
+func lowered(before, after *view.Endpoint) bool {
+	return after.Weight < before.Weight &&
+		(after.Verdict == view.Degraded || after.Verdict != before.Verdict || after.Weight == 0)
 }
 
-func newlyTripped(was, is []view.ZoneMark) bool {
-	for _, m := range is {
-		if m.DegradedConfidence && !slices.ContainsFunc(was, func(w view.ZoneMark) bool { return w.Group == m.Group && w.Zone == m.Zone && w.DegradedConfidence }) {
-			return true
-		}
-	}
-	return false
+func newlyTripped(before, after []view.ZoneMark) bool {
+	return slices.ContainsFunc(after, func(a view.ZoneMark) bool {
+		return a.DegradedConfidence && !slices.ContainsFunc(before, func(b view.ZoneMark) bool {
+			return b.Group == a.Group && b.Zone == a.Zone && b.DegradedConfidence
+		})
+	})
 }

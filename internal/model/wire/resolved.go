@@ -12,8 +12,9 @@ import (
 func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 	m := &pb.ResolveResponse{
 		Service: v.Name, Version: VersionText(v.Version), Incarnation: v.Version.Incarnation,
-		Deleted: v.Deleted, Empty: v.Empty, Marks: marksProto(v.Marks), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
-		Shares: sharesProto(v.Shares), Tags: tagsProto(v.Tags),
+		Deleted: v.Deleted, Empty: v.Empty, Marks: convert(v.Marks, markProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
+		Shares: convert(v.Shares, shareProto), Tags: convert(v.Tags, tagProto),
+		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
 	}
 	for i := range v.Endpoints {
 		m.Endpoints = append(m.Endpoints, ResolvedEndpointProto(&v.Endpoints[i]))
@@ -35,5 +36,6 @@ func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
 	return &pb.ResolvedEndpoint{
 		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: count(e.Weight),
 		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
+		Region: e.Region, RemovalReason: e.RemovalReason.String(),
 	}
 }

@@ -57,18 +57,18 @@ func HeldProto(v view.Version, digest string) *pb.Held {
 
 // RouteProto makes the wire form. Numbers beyond 32 bits are cut to the nearest that fits.
 func RouteProto(r routetable.Route) *pb.Route {
-	p := &pb.Route{
+	p := withRaw(r.Unrecognized, &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
-	}
+	})
 	for _, s := range r.Revoked {
-		p.Revoked = append(p.Revoked, &pb.SlotRange{Revision: s.Revision, Start: Int32(s.Start), End: Int32(s.End)})
+		p.Revoked = append(p.Revoked, withRaw(s.Unrecognized, &pb.SlotRange{Revision: s.Revision, Start: Int32(s.Start), End: Int32(s.End)}))
 	}
 	for _, s := range r.Splits {
-		p.Splits = append(p.Splits, &pb.Split{
+		p.Splits = append(p.Splits, withRaw(s.Unrecognized, &pb.Split{
 			Revision: s.Revision, Percent: Int32(s.Percent), Group: s.Group,
 			Allowed: s.Allowed, Minted: s.Minted, Tag: s.Tag, Hold: s.Hold,
-		})
+		}))
 	}
 	return p
 }
@@ -78,15 +78,18 @@ func RouteProto(r routetable.Route) *pb.Route {
 func Route(p *pb.Route) routetable.Route {
 	r := routetable.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
-		Hosts: List(p.GetHosts()), Limits: limits(p.GetLimits()),
+		Hosts: List(p.GetHosts()), Limits: limits(p.GetLimits()), Unrecognized: raw(p),
 	}
 	for _, s := range p.GetRevoked() {
-		r.Revoked = append(r.Revoked, routetable.SlotRange{Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd())})
+		r.Revoked = append(r.Revoked, routetable.SlotRange{
+			Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd()), Unrecognized: raw(s),
+		})
 	}
 	for _, s := range p.GetSplits() {
 		r.Splits = append(r.Splits, routetable.Split{
 			Revision: s.GetRevision(), Percent: int(s.GetPercent()), Group: s.GetGroup(),
 			Allowed: List(s.GetAllowed()), Minted: List(s.GetMinted()), Tag: s.GetTag(), Hold: s.GetHold(),
+			Unrecognized: raw(s),
 		})
 	}
 	return r
@@ -96,16 +99,16 @@ func limitsProto(l routetable.Limits) *pb.Limits {
 	if l == (routetable.Limits{}) {
 		return nil
 	}
-	return &pb.Limits{
+	return withRaw(l.Unrecognized, &pb.Limits{
 		MaxWaiting: Int32(l.MaxWaiting), FirstByte: DurationProto(l.FirstByte),
 		Drain: DurationProto(l.Drain), Idempotent: l.Idempotent,
-	}
+	})
 }
 
 func limits(p *pb.Limits) routetable.Limits {
 	return routetable.Limits{
 		MaxWaiting: int(p.GetMaxWaiting()), FirstByte: p.GetFirstByte().AsDuration(),
-		Drain: p.GetDrain().AsDuration(), Idempotent: p.GetIdempotent(),
+		Drain: p.GetDrain().AsDuration(), Idempotent: p.GetIdempotent(), Unrecognized: raw(p),
 	}
 }
 

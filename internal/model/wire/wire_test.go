@@ -103,7 +103,7 @@ func TestAChangeOfAViewComesBackAsItWent(t *testing.T) {
 		}
 		c := viewdiff.Change{
 			Service: text.Draw(t, "service"), Epoch: e, To: v(rapid.Uint64().Draw(t, "to")), Deleted: rapid.Bool().Draw(t, "deleted"), Empty: rapid.Bool().Draw(t, "empty"),
-			Gone: names(3).Draw(t, "gone"), SameMarks: rapid.Bool().Draw(t, "same"), Digest: viewdiff.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
+			Gone: []view.Removal{{ID: text.Draw(t, "gone"), Reason: view.RemovedByPlan}}, SameMarks: rapid.Bool().Draw(t, "same"), Digest: viewdiff.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
 		}
 		if n := rapid.Uint64().Draw(t, "base"); n != 0 {
 			c.Base = v(n)

@@ -37,8 +37,7 @@ type Instance struct {
 	Slot     string `json:"slot"`
 	Service  string `json:"service"`
 	Revision string `json:"revision"`
-	// Minted is which life of the revision's name it was started for; empty
-	// when its host does not know.
+	// Minted is the UID of the revision that the instance was started for.
 	Minted  string        `json:"minted,omitempty"`
 	Host    string        `json:"host"`
 	Zone    string        `json:"zone"`

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -49,7 +48,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 		sl = &simSlot{assignment: a}
 		h.slots[a.Slot] = sl
 	}
-	anew := sl.stopped || !routetable.SameLife(a.Minted, sl.assignment.Minted)
+	anew := sl.stopped || a.Minted != sl.assignment.Minted
 	if a.Round > sl.assignment.Round || anew {
 		sl.restarts, sl.backoff = 0, 0
 	}
@@ -62,7 +61,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 
 func (s *Sim) stopLocked(h *simHost, st service.Stop) {
 	sl := h.slots[st.Slot]
-	if sl == nil || !routetable.SameLife(st.Minted, sl.assignment.Minted) {
+	if sl == nil || st.Minted != sl.assignment.Minted {
 		return
 	}
 	sl.stopped, sl.drain = true, st.Drain
@@ -85,7 +84,7 @@ func (s *Sim) pumpLocked(h *simHost, sl *simSlot) {
 	alive := 0
 	exclusive := sl.assignment.Template.Handover == service.HandoverExclusive
 	for _, p := range slices.Clone(sl.procs) {
-		other := !routetable.SameLife(p.inst.Minted, sl.assignment.Minted)
+		other := p.inst.Minted != sl.assignment.Minted
 		switch {
 		case !p.runs():
 			continue
@@ -153,7 +152,7 @@ func (s *Sim) startLocked(h *simHost, sl *simSlot) {
 		p.inst.Detail = fmt.Sprintf("listens on 127.0.0.1:%d, not on its PORT %d", p.does.WrongPort, port)
 	}
 	if last := slices.IndexFunc(sl.procs, func(q *simProc) bool {
-		return !q.runs() && routetable.SameLife(q.inst.Minted, a.Minted)
+		return !q.runs() && q.inst.Minted == a.Minted
 	}); last >= 0 {
 		p.before = sl.procs[last].inst.Detail
 		p.inst.Before = p.before

@@ -37,6 +37,11 @@ func (r *Rules) Allows(revision, minted string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !s.Allows(revision, minted) })
 }
 
+// allowsName is Allows for an endpoint of a view, which has no revision UID.
+func (r *Rules) allowsName(revision string) bool {
+	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !slices.Contains(s.Allowed, revision) })
+}
+
 func (r *Rules) revokes(slot string) bool { return routetable.Route{Revoked: r.Revoked}.Revokes(slot) }
 
 // Admits says whether a request that was chosen by tag (empty: by share) may

@@ -104,7 +104,7 @@ func TestAGatewaysZoneIsPreferredWhereItHasItsShareAndThePolicyDoesNotSayAny(t *
 func TestQueue_FailsOpenOnlyWithGuardFloor(t *testing.T) {
 	for floor, want := range map[view.GuardFloor]bool{0: true, 200: true, view.NoFloor: false} {
 		q := benchQueue(2, 10)
-		v := &view.Service{GuardFloor: floor, Endpoints: []view.Endpoint{{ID: "i000"}, {ID: "i001"}}}
+		v := &view.Service{Attributes: view.Attributes{GuardFloor: floor}, Endpoints: []view.Endpoint{{ID: "i000"}, {ID: "i001"}}}
 		q.Consider(dispatch.StandingsOf(v, "g", ""))
 		isGrant := func(c dispatch.Command) bool { return c.Verb == dispatch.Grant }
 		got := slices.ContainsFunc(q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0), isGrant) ||

@@ -109,7 +109,7 @@ func (q *Queue) elsewhere() bool {
 		return false
 	}
 	for id, s := range q.standings {
-		if s.Weight > 0 && q.instances[id] == nil && q.rules.Allows(s.Revision, "") {
+		if s.Weight > 0 && q.instances[id] == nil && q.rules.allowsName(s.Revision) {
 			return true
 		}
 	}

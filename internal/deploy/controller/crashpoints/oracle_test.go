@@ -38,7 +38,7 @@ func (w *world) routedAlone(stop service.Stop) string {
 	revision, live := "", 0
 	running := w.hosts.Running()
 	for _, i := range running {
-		if i.Slot == stop.Slot && routetable.SameLife(i.Minted, stop.Minted) {
+		if i.Slot == stop.Slot && i.Minted == stop.Minted {
 			revision = i.Revision
 		}
 	}

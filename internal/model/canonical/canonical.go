@@ -1,0 +1,75 @@
+// Package canonical builds the bytes that digests are computed from: the protobuf encoding of a
+// value, with fields in ascending order, zero values omitted and maps sorted by key.
+//
+// A new field takes the highest number in its message. A program that does not recognize it then
+// arrives at the same bytes by appending the field as received. See docs/adr/0039.
+package canonical
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Message is an encoding under construction. Each method appends to it and returns the result.
+type Message []byte
+
+func (m Message) varint(n uint64) Message { return binary.AppendUvarint(m, n) }
+
+func (m Message) delimited(field uint64, s string) Message {
+	return append(m.varint(field<<3|2).varint(uint64(len(s))), s...)
+}
+
+// Int appends an integer or enum field.
+func (m Message) Int(field uint64, n int64) Message {
+	if n == 0 {
+		return m
+	}
+	return m.varint(field << 3).varint(uint64(n))
+}
+
+// Bool appends a bool field.
+func (m Message) Bool(field uint64, b bool) Message {
+	if !b {
+		return m
+	}
+	return m.Int(field, 1)
+}
+
+// Text appends a string field.
+func (m Message) Text(field uint64, s string) Message {
+	if s == "" {
+		return m
+	}
+	return m.delimited(field, s)
+}
+
+// List appends a repeated string field.
+func (m Message) List(field uint64, list []string) Message {
+	for _, s := range list {
+		m = m.delimited(field, s)
+	}
+	return m
+}
+
+// Map appends a map<string, string> field.
+func (m Message) Map(field uint64, entries map[string]string) Message {
+	for _, k := range slices.Sorted(maps.Keys(entries)) {
+		m = m.Nested(field, Message{}.delimited(1, k).delimited(2, entries[k]))
+	}
+	return m
+}
+
+// Duration appends a google.protobuf.Duration field.
+func (m Message) Duration(field uint64, d time.Duration) Message {
+	return m.Text(field, string(Message{}.Int(1, int64(d/time.Second)).Int(2, int64(d%time.Second))))
+}
+
+// Nested appends a message field, even if the message is empty.
+func (m Message) Nested(field uint64, sub Message) Message { return m.delimited(field, string(sub)) }
+
+// Raw appends unrecognized fields. It must be called last.
+func (m Message) Raw(f view.RawFields) Message { return append(m, f...) }

@@ -1,0 +1,148 @@
+package view
+
+import (
+	"encoding/hex"
+	"slices"
+	"strings"
+)
+
+// Service is the view of one service. It lists the endpoints of the routed revisions.
+type Service struct {
+	Name    string  `json:"name"`
+	Version Version `json:"version"`
+	Epoch   Epoch   `json:"epoch"`
+	// Deleted is set if the service no longer exists, and Empty if it intentionally has no
+	// instances. Without either, clients that receive no endpoints keep their previous ones.
+	Deleted bool `json:"deleted,omitempty"`
+	Empty   bool `json:"empty,omitempty"`
+	// Shed is set while an overloaded server delays changes that are not urgent.
+	Shed bool `json:"shed,omitempty"`
+	Attributes
+	Endpoints []Endpoint `json:"endpoints,omitempty"` // sorted by ID
+	Marks     []ZoneMark `json:"marks,omitempty"`     // sorted by group and zone
+	// Removed lists the endpoints dropped by the update that produced this view, sorted by ID.
+	// It is empty if the view was received in full or read from disk.
+	Removed []Removal `json:"-"`
+	// Sum caches the content digest for Fairlead's own use. Zero means not computed.
+	Sum [2]uint64 `json:"-"`
+}
+
+// Attributes are the parts of a view that come from the service's policy and route.
+type Attributes struct {
+	Protocol Protocol          `json:"protocol,omitempty"`
+	Owner    string            `json:"owner,omitempty"`
+	Labels   map[string]string `json:"labels,omitempty"`
+	// Callers lists the identities that may subscribe. If it is empty, all may.
+	Callers []string `json:"callers,omitempty"`
+	// AnyZone disables the clients' preference for their own zone.
+	AnyZone    bool       `json:"anyZone,omitempty"`
+	GuardFloor GuardFloor `json:"guardFloor,omitempty"`
+	Tags       []Tag      `json:"tags,omitempty"` // sorted by name
+	// Shares divide requests between revisions. A revision without a share is used only if no
+	// share has an endpoint in rotation.
+	Shares []Share `json:"shares,omitempty"`
+
+	Unrecognized RawFields `json:"unrecognized,omitempty"`
+}
+
+// Protocol is the application protocol of a service's port. The zero value means HTTP.
+type Protocol string
+
+const (
+	HTTP  Protocol = "http" // HTTP/1.1
+	HTTP2 Protocol = "http2"
+	GRPC  Protocol = "grpc"
+	TCP   Protocol = "tcp"
+)
+
+// Tag is a name by which clients can select some of a service's revisions.
+type Tag struct {
+	Name         string    `json:"name"`
+	Revisions    []string  `json:"revisions"` // sorted
+	Unrecognized RawFields `json:"unrecognized,omitempty"`
+}
+
+// Share is a percentage of a service's requests and the revisions that serve it. A share of 0%
+// receives only requests that select its tag or revision.
+type Share struct {
+	Percent      int       `json:"percent"`
+	Revisions    []string  `json:"revisions"` // sorted
+	Unrecognized RawFields `json:"unrecognized,omitempty"`
+}
+
+// ZoneMark is the fraction guard's status for one request group in one zone.
+type ZoneMark struct {
+	Group string `json:"group"`
+	Zone  string `json:"zone,omitempty"` // empty for the pool of small zones
+	// DegradedConfidence is set if health is ignored because too few endpoints would remain.
+	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
+	Counted            int       `json:"counted"` // instances that the guard counts
+	In                 int       `json:"in"`      // counted instances that are not ineligible
+	Unrecognized       RawFields `json:"unrecognized,omitempty"`
+}
+
+// RawFields holds encoded fields from a newer server, so that they can be verified, cached and
+// forwarded. Applications can ignore it.
+type RawFields string
+
+// MarshalText encodes the fields in hexadecimal.
+func (f RawFields) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, []byte(f)), nil }
+
+// UnmarshalText is the inverse of MarshalText.
+func (f *RawFields) UnmarshalText(text []byte) error {
+	b, err := hex.AppendDecode(nil, text)
+	*f = RawFields(b)
+	return err
+}
+
+// Endpoint returns the endpoint with the given ID.
+func (s *Service) Endpoint(id string) (Endpoint, bool) {
+	i, ok := slices.BinarySearchFunc(s.Endpoints, id, func(e Endpoint, id string) int {
+		return strings.Compare(e.ID, id)
+	})
+	if !ok {
+		return Endpoint{}, false
+	}
+	return s.Endpoints[i], true
+}
+
+// InRotation returns the number of endpoints in rotation. s may be nil.
+func (s *Service) InRotation() (n int) {
+	if s == nil {
+		return 0
+	}
+	for i := range s.Endpoints {
+		if s.Endpoints[i].Weight > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// Tagged returns the revisions that have the given tag. s may be nil.
+func (s *Service) Tagged(name string) []string {
+	if s == nil {
+		return nil
+	}
+	for i := range s.Tags {
+		if s.Tags[i].Name == name {
+			return s.Tags[i].Revisions
+		}
+	}
+	return nil
+}
+
+// Disregarded reports whether the fraction guard ignores health for a request group in a zone.
+func (s *Service) Disregarded(group, zone string) bool {
+	pooled := false
+	for _, m := range s.Marks {
+		switch {
+		case m.Group != group:
+		case m.Zone == zone:
+			return m.DegradedConfidence
+		case m.Zone == "":
+			pooled = m.DegradedConfidence
+		}
+	}
+	return pooled
+}
