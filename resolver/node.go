@@ -6,6 +6,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // node is what a caller knows of one instance by itself. It is kept from table
@@ -20,6 +21,7 @@ type node struct {
 	// Since the last tick.
 	ok, failed, refused atomic.Uint32
 	bytes               atomic.Uint64
+	timing              outcome.Recorder
 	id                  string
 
 	// Guarded by the pool's lock.
@@ -29,8 +31,6 @@ type node struct {
 	times  int           // set aside one after the other, which doubles the time
 	back   time.Duration // when it came back last
 	why    Ejected
-
-	_ [16]byte
 }
 
 const nodeSize = 128
@@ -68,6 +68,7 @@ func (n *node) take() *pb.OutcomeRow {
 	// Refusals first: whoever counts between the two adds to the failures.
 	r := &pb.OutcomeRow{Instance: n.id, Refused: n.refused.Swap(0), Ok: n.ok.Swap(0), Failed: n.failed.Swap(0)}
 	r.Refused, r.Bytes = min(r.Refused, r.Failed), n.bytes.Swap(0)
+	r.BusyMicros, r.Latency = n.timing.Flush()
 	n.recent = n.recent.plus(result{float64(r.GetOk()), float64(r.GetFailed())})
 	return r
 }

@@ -3,6 +3,7 @@ package resolver
 import (
 	"slices"
 	"sort"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -64,21 +65,37 @@ func (p *Pick) Address() string {
 }
 
 // Done says what became of the request. Calls after the first do nothing.
-func (p *Pick) Done(o Outcome) { p.DoneBytes(o, 0) }
+func (p *Pick) Done(o Outcome) { p.DoneWith(o, Measurement{}) }
 
-// DoneBytes is Done that says how many bytes of request and response went over
-// the wire, about.
-func (p *Pick) DoneBytes(o Outcome, bytes uint64) {
+// Measurement describes one attempt. Leave a field zero if it was not measured.
+type Measurement struct {
+	// Bytes is the approximate size of the request and response.
+	Bytes uint64
+	// Latency is the time from sending the whole request to the first byte of the response. It is
+	// recorded only if the outcome is Good.
+	Latency time.Duration
+	// Busy is the duration of the whole attempt, including the response body.
+	Busy time.Duration
+}
+
+// DoneWith is like Done, and also reports the attempt's size and timing.
+func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 	m := p.m
 	if m == nil {
 		return
 	}
 	p.m = nil
 	m.inflight.Add(-1)
-	if bytes > 0 {
-		m.bytes.Add(bytes)
+	if measured.Bytes > 0 {
+		m.bytes.Add(measured.Bytes)
 	}
 	p.p.count(m.node, o)
+	if o != Good {
+		measured.Latency = 0
+	}
+	if measured.Latency > 0 || measured.Busy > 0 {
+		m.timing.Record(measured.Latency, measured.Busy)
+	}
 }
 
 // Option narrows a pick down. Options are made by the functions below.

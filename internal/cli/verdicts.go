@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -75,6 +76,9 @@ func (c *call) explainInstance(cl *client, service, instance string) error {
 	c.out.line("rule      %s: %s", i.GetRule(), m.GetWhy())
 	for _, e := range m.GetEvidence() {
 		c.out.line("evidence  %s", e)
+	}
+	if s := m.GetRequestStats(); s != nil {
+		c.out.line("requests  %s", requestStatsText(s))
 	}
 	c.out.line("changes   by: %s", m.GetNext())
 	c.tellGuards(m.GetService(), m.GetGuards())
@@ -240,4 +244,15 @@ func (cmd *contractSetCmd) Run(c *call) error {
 func (c *call) readContract(file string) (*fairleadv1.HealthContract, error) {
 	m := &fairleadv1.HealthContract{}
 	return m, c.readFile(file, "health contract", "docs/reference/health-contract.md lists the fields that there are", m)
+}
+
+func requestStatsText(s *fairleadv1.RequestStats) string {
+	text := fmt.Sprintf("%d in the last 30-40s, %d failed (%.2f%%)",
+		s.GetRequests(), s.GetErrors(), 100*float64(s.GetErrors())/float64(s.GetRequests()))
+	if s.GetP50() == nil {
+		return text
+	}
+	const precision = 100 * time.Microsecond
+	return fmt.Sprintf("%s; latency p50 %s, p99 %s",
+		text, s.GetP50().AsDuration().Round(precision), s.GetP99().AsDuration().Round(precision))
 }

@@ -222,7 +222,8 @@ func TestADeadInstanceIsPassedOverAndReportedAsRefused(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if err := w.plane.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool {
-		return o["i1"].OK == 200 && o["dead"].Refused > 0 && o["dead"].OK == 0
+		return o["i1"].OK == 200 && o["i1"].MaxLatency > 0 && o["i1"].Busy > 0 &&
+			o["dead"].Refused > 0 && o["dead"].OK == 0
 	}); err != nil {
 		t.Error(err)
 	}

@@ -5,11 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
+	"sync"
+	"time"
 
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -41,10 +46,11 @@ func (f failing) Pick(balancer.PickInfo) (balancer.PickResult, error) {
 // connected to, and another is picked meanwhile.
 func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	of, _ := info.Ctx.Value(callKey{}).(*call)
+	unary := isUnary(info.FullMethodName)
 	options := p.from.options[:len(p.from.options):len(p.from.options)]
 	if of != nil {
 		if again := of.again(); again != nil {
-			return p.retry(of, append(options, again...))
+			return p.retry(of, unary, append(options, again...))
 		}
 	}
 	coming := false
@@ -63,7 +69,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		case c == nil: // of a view that is told to grpc-go just now
 			coming = true
 		case c.is() == connectivity.Ready:
-			return result(c, pick, of), nil
+			return result(c, pick, of, unary), nil
 		case c.is() == connectivity.TransientFailure:
 			f, _ := c.failure.Load().(failed)
 			last = f.err
@@ -75,7 +81,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		}
 		pick.Done(resolver.Unknown)
 	}
-	if r, ok := p.anyReady(of); ok {
+	if r, ok := p.anyReady(of, unary); ok {
 		return r, nil
 	}
 	if coming {
@@ -86,7 +92,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 
 // anyReady is one of the endpoints that are connected already, where those that
 // were picked are not.
-func (p *picker) anyReady(of *call) (balancer.PickResult, bool) {
+func (p *picker) anyReady(of *call, unary bool) (balancer.PickResult, bool) {
 	if len(p.ready) == 0 {
 		return balancer.PickResult{}, false
 	}
@@ -99,7 +105,7 @@ func (p *picker) anyReady(of *call) (balancer.PickResult, bool) {
 		}
 		options := append(p.from.options[:len(p.from.options):len(p.from.options)], resolver.Instance(k.id))
 		if pick, err := p.from.r.Pick(p.from.service, options...); err == nil {
-			return result(c, pick, of), true
+			return result(c, pick, of, unary), true
 		}
 	}
 	return balancer.PickResult{}, false
@@ -108,25 +114,25 @@ func (p *picker) anyReady(of *call) (balancer.PickResult, bool) {
 // retry picks for a call that failed elsewhere, once within the budget. An
 // endpoint that is not connected is not waited for: another one is picked of those
 // that are.
-func (p *picker) retry(of *call, options []resolver.Option) (balancer.PickResult, error) {
+func (p *picker) retry(of *call, unary bool, options []resolver.Option) (balancer.PickResult, error) {
 	pick, err := p.from.r.Pick(p.from.service, options...)
 	if err != nil { // by a status grpc-go knows that the call is not to be tried again
 		return balancer.PickResult{}, status.Errorf(codes.Unavailable, "the call failed, and is not sent again: %v", err)
 	}
 	if c := p.conns[p.from.key(&pick)]; c != nil && c.is() == connectivity.Ready {
-		return result(c, pick, of), nil
+		return result(c, pick, of, unary), nil
 	} else if c != nil {
 		c.sub.Connect()
 	}
 	pick.Done(resolver.Unknown)
-	if r, ok := p.readyBut(of); ok {
+	if r, ok := p.readyBut(of, unary); ok {
 		return r, nil
 	}
 	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "the call failed, and no other instance of %s is connected", p.from.service)
 }
 
 // readyBut is one that is connected, and was not tried for the call.
-func (p *picker) readyBut(of *call) (balancer.PickResult, bool) {
+func (p *picker) readyBut(of *call, unary bool) (balancer.PickResult, bool) {
 	tried := of.again()[1:] // without the budget: it was taken from
 	for range mostTried {
 		pick, err := p.from.r.Pick(p.from.service, append(p.from.options[:len(p.from.options):len(p.from.options)], tried...)...)
@@ -134,7 +140,7 @@ func (p *picker) readyBut(of *call) (balancer.PickResult, bool) {
 			return balancer.PickResult{}, false
 		}
 		if c := p.conns[p.from.key(&pick)]; c != nil && c.is() == connectivity.Ready {
-			return result(c, pick, of), true
+			return result(c, pick, of, unary), true
 		}
 		tried = append(tried, pick.Exclude())
 		pick.Done(resolver.Unknown)
@@ -142,14 +148,37 @@ func (p *picker) readyBut(of *call) (balancer.PickResult, bool) {
 	return balancer.PickResult{}, false
 }
 
-func result(c *connection, pick resolver.Pick, of *call) balancer.PickResult {
-	id := pick.ID()
+func result(c *connection, pick resolver.Pick, of *call, unary bool) balancer.PickResult {
+	id, start := pick.ID(), time.Now()
 	return balancer.PickResult{SubConn: c.sub, Done: func(d balancer.DoneInfo) {
 		if of != nil && d.Err != nil && d.BytesSent {
 			of.failed(&pick)
 		}
-		pick.Done(outcome(d, id))
+		measured := resolver.Measurement{Busy: time.Since(start)}
+		if unary { // a picker sees only the end of a call, which for unary calls is the response
+			measured.Latency = measured.Busy
+		}
+		pick.DoneWith(outcome(d, id), measured)
 	}}
+}
+
+// unaryMethods caches isUnary for registered methods.
+var unaryMethods sync.Map
+
+// isUnary reports whether "/service/method" is registered with protobuf and does not stream.
+func isUnary(path string) bool {
+	if unary, ok := unaryMethods.Load(path); ok {
+		return unary.(bool)
+	}
+	name := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(path, "/"), "/", "."))
+	d, _ := protoregistry.GlobalFiles.FindDescriptorByName(name) // nil if not registered
+	method, ok := d.(protoreflect.MethodDescriptor)
+	if !ok {
+		return false
+	}
+	unary := !method.IsStreamingClient() && !method.IsStreamingServer()
+	unaryMethods.Store(path, unary)
+	return unary
 }
 
 // outcome of a call.

@@ -7,8 +7,10 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,6 +28,14 @@ type attempt struct {
 	unsent  bool             // nothing of the request reached anybody
 	late    bool             // its time was over before there was a head
 	cancel  context.CancelFunc
+
+	start   time.Time
+	written atomic.Int64  // time from start until the whole request was written
+	latency time.Duration // from then until the response header
+}
+
+func (a *attempt) done(o resolver.Outcome, bytes uint64) {
+	a.pick.DoneWith(o, resolver.Measurement{Bytes: bytes, Latency: a.latency, Busy: time.Since(a.start)})
 }
 
 // send sends the request, and gives up when the attempt's time is over.
@@ -37,7 +47,14 @@ func (a *attempt) send(out *http.Request) {
 		timer := time.AfterFunc(d, cancel)
 		over = func() bool { return !timer.Stop() && a.x.req.Context().Err() == nil }
 	}
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		WroteRequest: func(httptrace.WroteRequestInfo) { a.written.Store(int64(time.Since(a.start))) },
+	})
 	a.resp, a.err = a.x.t.base.RoundTrip(out.WithContext(ctx))
+	if a.err == nil && a.resp.StatusCode != http.StatusSwitchingProtocols {
+		written := time.Duration(a.written.Load())
+		a.latency = time.Since(a.start) - written
+	}
 	if a.late = over(); a.late && a.resp != nil { // its body would break
 		a.resp, a.err = nil, errors.Join(context.Canceled, a.resp.Body.Close())
 	}
@@ -117,7 +134,7 @@ func (a *attempt) final() bool {
 
 // discard ends an attempt in whose place another is made.
 func (a *attempt) discard() {
-	a.pick.Done(a.outcome)
+	a.done(a.outcome, 0)
 	if a.resp != nil {
 		_ = a.resp.Body.Close() // nobody reads it
 		a.cancel()
@@ -131,7 +148,7 @@ func (a *attempt) give() (*http.Response, error) {
 		return nil, fmt.Errorf("cannot send a request to %s: %w", a.x.service, ErrStale)
 	}
 	if a.err != nil {
-		a.pick.Done(a.outcome)
+		a.done(a.outcome, 0)
 		return nil, a.err
 	}
 	a.resp.Request = a.x.req

@@ -123,7 +123,7 @@ func (w *watched) Close() error {
 func (w *watched) end(o resolver.Outcome) {
 	w.once.Do(func() {
 		w.a.cancel()
-		w.a.pick.DoneBytes(o, w.bytes.Load()+uint64(max(0, w.a.x.req.ContentLength)))
+		w.a.done(o, w.bytes.Load()+uint64(max(0, w.a.x.req.ContentLength)))
 	})
 }
 

@@ -168,7 +168,7 @@ func (x *exchange) another(a *attempt) (resolver.Pick, bool) {
 
 // attempt sends the request to one instance.
 func (x *exchange) attempt(pick resolver.Pick) *attempt {
-	a := &attempt{x: x, pick: pick}
+	a := &attempt{x: x, pick: pick, start: time.Now()}
 	x.tried = append(x.tried, pick.Exclude())
 	out, err := address(x.req, pick.Address())
 	if err != nil {

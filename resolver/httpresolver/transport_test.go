@@ -409,3 +409,25 @@ func TestTransport_AcceptsSuccessorInSameSlot(t *testing.T) {
 		}
 	}
 }
+
+func TestLatency_ExcludesResponseBody(t *testing.T) {
+	w := newWorld(t)
+	w.instance("i1", echo)
+	w.publish()
+	start := time.Now()
+	resp, err := w.client.Post("http://payments/", "text/plain", strings.NewReader("x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	limit := 2*time.Since(start) + time.Millisecond // allows for the bucket width
+	time.Sleep(2 * limit)
+	resp.Body.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if err := w.plane.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
+		o := got["i1"]
+		return o.MaxLatency > 0 && o.MaxLatency < limit && o.Busy > limit
+	}); err != nil {
+		t.Error(err)
+	}
+}

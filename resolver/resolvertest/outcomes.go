@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"time"
 
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // evidence takes outcomes in.
@@ -38,6 +40,8 @@ func (p *Plane) take(m *pb.ReportOutcomesRequest) {
 	for _, r := range m.GetRows() {
 		o := p.outcomes[r.GetInstance()]
 		o.OK, o.Failed, o.Refused = o.OK+uint64(r.GetOk()), o.Failed+uint64(r.GetFailed()), o.Refused+uint64(r.GetRefused())
+		o.Busy += time.Duration(r.GetBusyMicros()) * time.Microsecond
+		o.MaxLatency = max(o.MaxLatency, outcome.Histogram(r.GetLatency()).Quantile(1))
 		o.Zone, o.Revision = m.GetZone(), m.GetRevision()
 		p.outcomes[r.GetInstance()] = o
 	}

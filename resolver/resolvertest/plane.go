@@ -15,6 +15,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -48,7 +49,9 @@ type Plane struct {
 // Outcomes are what callers reported of one instance.
 type Outcomes struct {
 	OK, Failed, Refused uint64
-	Zone, Revision      string // of who reported last
+	Busy                time.Duration
+	MaxLatency          time.Duration // rounded up to a histogram bucket
+	Zone, Revision      string        // of who reported last
 }
 
 // New starts a plane that ends with the test.

@@ -241,7 +241,12 @@ type PickOutcome struct {
 	// Outcome is good, failed, refused, stale or unknown.
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Bytes of request and response, about.
-	Bytes         uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Time from sending the whole request to the first byte of the response. Optional; used only if
+	// the outcome is good.
+	Latency *durationpb.Duration `protobuf:"bytes,4,opt,name=latency,proto3" json:"latency,omitempty"`
+	// Duration of the whole attempt, including the response body. Optional.
+	Busy          *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -295,6 +300,20 @@ func (x *PickOutcome) GetBytes() uint64 {
 		return x.Bytes
 	}
 	return 0
+}
+
+func (x *PickOutcome) GetLatency() *durationpb.Duration {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
+}
+
+func (x *PickOutcome) GetBusy() *durationpb.Duration {
+	if x != nil {
+		return x.Busy
+	}
+	return nil
 }
 
 type ReportResponse struct {
@@ -617,11 +636,13 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1a\n" +
 	"\bprotocol\x18\x04 \x01(\tR\bprotocol\"E\n" +
 	"\rReportRequest\x124\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x18.fairlead.v1.PickOutcomeR\boutcomes\"Q\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x18.fairlead.v1.PickOutcomeR\boutcomes\"\xb5\x01\n" +
 	"\vPickOutcome\x12\x12\n" +
 	"\x04pick\x18\x01 \x01(\tR\x04pick\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\"D\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x123\n" +
+	"\alatency\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12-\n" +
+	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\"D\n" +
 	"\x0eReportResponse\x12\x14\n" +
 	"\x05taken\x18\x01 \x01(\rR\x05taken\x12\x1c\n" +
 	"\tdiscarded\x18\x02 \x01(\rR\tdiscarded\"\x11\n" +
@@ -678,22 +699,24 @@ var file_fairlead_v1_agent_proto_goTypes = []any{
 	(*ResolvedEndpoint)(nil),    // 9: fairlead.v1.ResolvedEndpoint
 }
 var file_fairlead_v1_agent_proto_depIdxs = []int32{
-	8, // 0: fairlead.v1.PickRequest.wait:type_name -> google.protobuf.Duration
-	9, // 1: fairlead.v1.PickResponse.endpoint:type_name -> fairlead.v1.ResolvedEndpoint
-	3, // 2: fairlead.v1.ReportRequest.outcomes:type_name -> fairlead.v1.PickOutcome
-	8, // 3: fairlead.v1.GetAgentResponse.age:type_name -> google.protobuf.Duration
-	7, // 4: fairlead.v1.GetAgentResponse.views:type_name -> fairlead.v1.HeldView
-	0, // 5: fairlead.v1.AgentService.Pick:input_type -> fairlead.v1.PickRequest
-	2, // 6: fairlead.v1.AgentService.Report:input_type -> fairlead.v1.ReportRequest
-	5, // 7: fairlead.v1.AgentService.GetAgent:input_type -> fairlead.v1.GetAgentRequest
-	1, // 8: fairlead.v1.AgentService.Pick:output_type -> fairlead.v1.PickResponse
-	4, // 9: fairlead.v1.AgentService.Report:output_type -> fairlead.v1.ReportResponse
-	6, // 10: fairlead.v1.AgentService.GetAgent:output_type -> fairlead.v1.GetAgentResponse
-	8, // [8:11] is the sub-list for method output_type
-	5, // [5:8] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	8,  // 0: fairlead.v1.PickRequest.wait:type_name -> google.protobuf.Duration
+	9,  // 1: fairlead.v1.PickResponse.endpoint:type_name -> fairlead.v1.ResolvedEndpoint
+	3,  // 2: fairlead.v1.ReportRequest.outcomes:type_name -> fairlead.v1.PickOutcome
+	8,  // 3: fairlead.v1.PickOutcome.latency:type_name -> google.protobuf.Duration
+	8,  // 4: fairlead.v1.PickOutcome.busy:type_name -> google.protobuf.Duration
+	8,  // 5: fairlead.v1.GetAgentResponse.age:type_name -> google.protobuf.Duration
+	7,  // 6: fairlead.v1.GetAgentResponse.views:type_name -> fairlead.v1.HeldView
+	0,  // 7: fairlead.v1.AgentService.Pick:input_type -> fairlead.v1.PickRequest
+	2,  // 8: fairlead.v1.AgentService.Report:input_type -> fairlead.v1.ReportRequest
+	5,  // 9: fairlead.v1.AgentService.GetAgent:input_type -> fairlead.v1.GetAgentRequest
+	1,  // 10: fairlead.v1.AgentService.Pick:output_type -> fairlead.v1.PickResponse
+	4,  // 11: fairlead.v1.AgentService.Report:output_type -> fairlead.v1.ReportResponse
+	6,  // 12: fairlead.v1.AgentService.GetAgent:output_type -> fairlead.v1.GetAgentResponse
+	10, // [10:13] is the sub-list for method output_type
+	7,  // [7:10] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_agent_proto_init() }

@@ -549,7 +549,9 @@ type ExplainInstanceResponse struct {
 	View        string        `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
 	ViewHolders []*ViewHolder `protobuf:"bytes,7,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
 	// Guards of the service that have tripped.
-	Guards        []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
+	Guards []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
+	// Absent if no requests were reported recently.
+	RequestStats  *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -640,6 +642,93 @@ func (x *ExplainInstanceResponse) GetGuards() []*GuardState {
 	return nil
 }
 
+func (x *ExplainInstanceResponse) GetRequestStats() *RequestStats {
+	if x != nil {
+		return x.RequestStats
+	}
+	return nil
+}
+
+// RequestStats sums what all clients reported about an instance in the last 30 to 40 seconds. The
+// counts are not capped per reporter, and verdicts do not use them.
+type RequestStats struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Requests uint32                 `protobuf:"varint,1,opt,name=requests,proto3" json:"requests,omitempty"`
+	Errors   uint32                 `protobuf:"varint,2,opt,name=errors,proto3" json:"errors,omitempty"`
+	// Estimated time to first byte of successful attempts; absent if no client measured it.
+	P50 *durationpb.Duration `protobuf:"bytes,3,opt,name=p50,proto3" json:"p50,omitempty"`
+	P99 *durationpb.Duration `protobuf:"bytes,4,opt,name=p99,proto3" json:"p99,omitempty"`
+	// Total duration of the attempts.
+	Busy          *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestStats) Reset() {
+	*x = RequestStats{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestStats) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestStats) ProtoMessage() {}
+
+func (x *RequestStats) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestStats.ProtoReflect.Descriptor instead.
+func (*RequestStats) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RequestStats) GetRequests() uint32 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *RequestStats) GetErrors() uint32 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *RequestStats) GetP50() *durationpb.Duration {
+	if x != nil {
+		return x.P50
+	}
+	return nil
+}
+
+func (x *RequestStats) GetP99() *durationpb.Duration {
+	if x != nil {
+		return x.P99
+	}
+	return nil
+}
+
+func (x *RequestStats) GetBusy() *durationpb.Duration {
+	if x != nil {
+		return x.Busy
+	}
+	return nil
+}
+
 type ListTransitionsRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -653,7 +742,7 @@ type ListTransitionsRequest struct {
 
 func (x *ListTransitionsRequest) Reset() {
 	*x = ListTransitionsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +754,7 @@ func (x *ListTransitionsRequest) String() string {
 func (*ListTransitionsRequest) ProtoMessage() {}
 
 func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +767,7 @@ func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListTransitionsRequest) GetService() string {
@@ -717,7 +806,7 @@ type ListTransitionsResponse struct {
 
 func (x *ListTransitionsResponse) Reset() {
 	*x = ListTransitionsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +818,7 @@ func (x *ListTransitionsResponse) String() string {
 func (*ListTransitionsResponse) ProtoMessage() {}
 
 func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +831,7 @@ func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListTransitionsResponse) GetTransitions() []*Transition {
@@ -782,7 +871,7 @@ type PolicyChange struct {
 
 func (x *PolicyChange) Reset() {
 	*x = PolicyChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -794,7 +883,7 @@ func (x *PolicyChange) String() string {
 func (*PolicyChange) ProtoMessage() {}
 
 func (x *PolicyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -807,7 +896,7 @@ func (x *PolicyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyChange.ProtoReflect.Descriptor instead.
 func (*PolicyChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PolicyChange) GetAt() *timestamppb.Timestamp {
@@ -858,7 +947,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -870,7 +959,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -883,7 +972,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Transition) GetAt() *timestamppb.Timestamp {
@@ -965,7 +1054,7 @@ type GetContractRequest struct {
 
 func (x *GetContractRequest) Reset() {
 	*x = GetContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -977,7 +1066,7 @@ func (x *GetContractRequest) String() string {
 func (*GetContractRequest) ProtoMessage() {}
 
 func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -990,7 +1079,7 @@ func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContractRequest.ProtoReflect.Descriptor instead.
 func (*GetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetContractRequest) GetService() string {
@@ -1012,7 +1101,7 @@ type GetContractResponse struct {
 
 func (x *GetContractResponse) Reset() {
 	*x = GetContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1024,7 +1113,7 @@ func (x *GetContractResponse) String() string {
 func (*GetContractResponse) ProtoMessage() {}
 
 func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1037,7 +1126,7 @@ func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContractResponse.ProtoReflect.Descriptor instead.
 func (*GetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetContractResponse) GetService() string {
@@ -1071,7 +1160,7 @@ type SetContractRequest struct {
 
 func (x *SetContractRequest) Reset() {
 	*x = SetContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1172,7 @@ func (x *SetContractRequest) String() string {
 func (*SetContractRequest) ProtoMessage() {}
 
 func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1185,7 @@ func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContractRequest.ProtoReflect.Descriptor instead.
 func (*SetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetContractRequest) GetService() string {
@@ -1123,7 +1212,7 @@ type SetContractResponse struct {
 
 func (x *SetContractResponse) Reset() {
 	*x = SetContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1224,7 @@ func (x *SetContractResponse) String() string {
 func (*SetContractResponse) ProtoMessage() {}
 
 func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1237,7 @@ func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContractResponse.ProtoReflect.Descriptor instead.
 func (*SetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetContractResponse) GetContract() *HealthContract {
@@ -1190,7 +1279,7 @@ type HealthContract struct {
 
 func (x *HealthContract) Reset() {
 	*x = HealthContract{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1291,7 @@ func (x *HealthContract) String() string {
 func (*HealthContract) ProtoMessage() {}
 
 func (x *HealthContract) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1304,7 @@ func (x *HealthContract) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthContract.ProtoReflect.Descriptor instead.
 func (*HealthContract) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HealthContract) GetProfile() *HealthProfile {
@@ -1350,7 +1439,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1451,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1464,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HealthCheck) GetKind() string {
@@ -1404,7 +1493,7 @@ type HealthProfile struct {
 
 func (x *HealthProfile) Reset() {
 	*x = HealthProfile{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1416,7 +1505,7 @@ func (x *HealthProfile) String() string {
 func (*HealthProfile) ProtoMessage() {}
 
 func (x *HealthProfile) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1429,7 +1518,7 @@ func (x *HealthProfile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
 func (*HealthProfile) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HealthProfile) GetProbe() bool {
@@ -1467,7 +1556,7 @@ type HealthDependency struct {
 
 func (x *HealthDependency) Reset() {
 	*x = HealthDependency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1568,7 @@ func (x *HealthDependency) String() string {
 func (*HealthDependency) ProtoMessage() {}
 
 func (x *HealthDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1581,7 @@ func (x *HealthDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
 func (*HealthDependency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HealthDependency) GetName() string {
@@ -1524,7 +1613,7 @@ type ListProbersRequest struct {
 
 func (x *ListProbersRequest) Reset() {
 	*x = ListProbersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1625,7 @@ func (x *ListProbersRequest) String() string {
 func (*ListProbersRequest) ProtoMessage() {}
 
 func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1638,7 @@ func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
 func (*ListProbersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
 }
 
 type ListProbersResponse struct {
@@ -1565,7 +1654,7 @@ type ListProbersResponse struct {
 
 func (x *ListProbersResponse) Reset() {
 	*x = ListProbersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1577,7 +1666,7 @@ func (x *ListProbersResponse) String() string {
 func (*ListProbersResponse) ProtoMessage() {}
 
 func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1590,7 +1679,7 @@ func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
 func (*ListProbersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListProbersResponse) GetProbers() []*ProberStatus {
@@ -1640,7 +1729,7 @@ type ProberStatus struct {
 
 func (x *ProberStatus) Reset() {
 	*x = ProberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1741,7 @@ func (x *ProberStatus) String() string {
 func (*ProberStatus) ProtoMessage() {}
 
 func (x *ProberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1754,7 @@ func (x *ProberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
 func (*ProberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ProberStatus) GetName() string {
@@ -1762,7 +1851,7 @@ type PrepareDrillRequest struct {
 
 func (x *PrepareDrillRequest) Reset() {
 	*x = PrepareDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1863,7 @@ func (x *PrepareDrillRequest) String() string {
 func (*PrepareDrillRequest) ProtoMessage() {}
 
 func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1876,7 @@ func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillRequest.ProtoReflect.Descriptor instead.
 func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PrepareDrillRequest) GetLength() *durationpb.Duration {
@@ -1811,7 +1900,7 @@ type PrepareDrillResponse struct {
 
 func (x *PrepareDrillResponse) Reset() {
 	*x = PrepareDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1912,7 @@ func (x *PrepareDrillResponse) String() string {
 func (*PrepareDrillResponse) ProtoMessage() {}
 
 func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1925,7 @@ func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillResponse.ProtoReflect.Descriptor instead.
 func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PrepareDrillResponse) GetLength() *durationpb.Duration {
@@ -1870,7 +1959,7 @@ type StartDrillRequest struct {
 
 func (x *StartDrillRequest) Reset() {
 	*x = StartDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +1971,7 @@ func (x *StartDrillRequest) String() string {
 func (*StartDrillRequest) ProtoMessage() {}
 
 func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +1984,7 @@ func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillRequest.ProtoReflect.Descriptor instead.
 func (*StartDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StartDrillRequest) GetLength() *durationpb.Duration {
@@ -1914,7 +2003,7 @@ type StartDrillResponse struct {
 
 func (x *StartDrillResponse) Reset() {
 	*x = StartDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +2015,7 @@ func (x *StartDrillResponse) String() string {
 func (*StartDrillResponse) ProtoMessage() {}
 
 func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2028,7 @@ func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillResponse.ProtoReflect.Descriptor instead.
 func (*StartDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartDrillResponse) GetDrill() *Drill {
@@ -1957,7 +2046,7 @@ type GetDrillRequest struct {
 
 func (x *GetDrillRequest) Reset() {
 	*x = GetDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2058,7 @@ func (x *GetDrillRequest) String() string {
 func (*GetDrillRequest) ProtoMessage() {}
 
 func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2071,7 @@ func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillRequest.ProtoReflect.Descriptor instead.
 func (*GetDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
 }
 
 type GetDrillResponse struct {
@@ -1994,7 +2083,7 @@ type GetDrillResponse struct {
 
 func (x *GetDrillResponse) Reset() {
 	*x = GetDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2095,7 @@ func (x *GetDrillResponse) String() string {
 func (*GetDrillResponse) ProtoMessage() {}
 
 func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2108,7 @@ func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillResponse.ProtoReflect.Descriptor instead.
 func (*GetDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetDrillResponse) GetDrill() *Drill {
@@ -2037,7 +2126,7 @@ type EndDrillRequest struct {
 
 func (x *EndDrillRequest) Reset() {
 	*x = EndDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2138,7 @@ func (x *EndDrillRequest) String() string {
 func (*EndDrillRequest) ProtoMessage() {}
 
 func (x *EndDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2151,7 @@ func (x *EndDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndDrillRequest.ProtoReflect.Descriptor instead.
 func (*EndDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
 type EndDrillResponse struct {
@@ -2073,7 +2162,7 @@ type EndDrillResponse struct {
 
 func (x *EndDrillResponse) Reset() {
 	*x = EndDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2174,7 @@ func (x *EndDrillResponse) String() string {
 func (*EndDrillResponse) ProtoMessage() {}
 
 func (x *EndDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2187,7 @@ func (x *EndDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndDrillResponse.ProtoReflect.Descriptor instead.
 func (*EndDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
 type Drill struct {
@@ -2130,7 +2219,7 @@ type Drill struct {
 
 func (x *Drill) Reset() {
 	*x = Drill{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2231,7 @@ func (x *Drill) String() string {
 func (*Drill) ProtoMessage() {}
 
 func (x *Drill) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2244,7 @@ func (x *Drill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drill.ProtoReflect.Descriptor instead.
 func (*Drill) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Drill) GetId() string {
@@ -2265,7 +2354,7 @@ type DrillRouter struct {
 
 func (x *DrillRouter) Reset() {
 	*x = DrillRouter{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2366,7 @@ func (x *DrillRouter) String() string {
 func (*DrillRouter) ProtoMessage() {}
 
 func (x *DrillRouter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2379,7 @@ func (x *DrillRouter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRouter.ProtoReflect.Descriptor instead.
 func (*DrillRouter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DrillRouter) GetRole() string {
@@ -2379,7 +2468,7 @@ type DrillParty struct {
 
 func (x *DrillParty) Reset() {
 	*x = DrillParty{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2480,7 @@ func (x *DrillParty) String() string {
 func (*DrillParty) ProtoMessage() {}
 
 func (x *DrillParty) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2493,7 @@ func (x *DrillParty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillParty.ProtoReflect.Descriptor instead.
 func (*DrillParty) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DrillParty) GetRole() string {
@@ -2502,7 +2591,7 @@ type DrillVerdict struct {
 
 func (x *DrillVerdict) Reset() {
 	*x = DrillVerdict{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2514,7 +2603,7 @@ func (x *DrillVerdict) String() string {
 func (*DrillVerdict) ProtoMessage() {}
 
 func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2527,7 +2616,7 @@ func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillVerdict.ProtoReflect.Descriptor instead.
 func (*DrillVerdict) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DrillVerdict) GetHeld() bool {
@@ -2612,7 +2701,7 @@ type ListSubscribersRequest struct {
 
 func (x *ListSubscribersRequest) Reset() {
 	*x = ListSubscribersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2713,7 @@ func (x *ListSubscribersRequest) String() string {
 func (*ListSubscribersRequest) ProtoMessage() {}
 
 func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2726,7 @@ func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersRequest.ProtoReflect.Descriptor instead.
 func (*ListSubscribersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListSubscribersRequest) GetService() string {
@@ -2677,7 +2766,7 @@ type ListSubscribersResponse struct {
 
 func (x *ListSubscribersResponse) Reset() {
 	*x = ListSubscribersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2778,7 @@ func (x *ListSubscribersResponse) String() string {
 func (*ListSubscribersResponse) ProtoMessage() {}
 
 func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2791,7 @@ func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersResponse.ProtoReflect.Descriptor instead.
 func (*ListSubscribersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListSubscribersResponse) GetService() string {
@@ -2773,7 +2862,7 @@ type HeldVersion struct {
 
 func (x *HeldVersion) Reset() {
 	*x = HeldVersion{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2874,7 @@ func (x *HeldVersion) String() string {
 func (*HeldVersion) ProtoMessage() {}
 
 func (x *HeldVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2887,7 @@ func (x *HeldVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldVersion.ProtoReflect.Descriptor instead.
 func (*HeldVersion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HeldVersion) GetVersion() string {
@@ -2856,7 +2945,7 @@ type SubscriberRow struct {
 
 func (x *SubscriberRow) Reset() {
 	*x = SubscriberRow{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +2957,7 @@ func (x *SubscriberRow) String() string {
 func (*SubscriberRow) ProtoMessage() {}
 
 func (x *SubscriberRow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +2970,7 @@ func (x *SubscriberRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberRow.ProtoReflect.Descriptor instead.
 func (*SubscriberRow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SubscriberRow) GetRole() string {
@@ -2994,7 +3083,7 @@ type ListRoutersRequest struct {
 
 func (x *ListRoutersRequest) Reset() {
 	*x = ListRoutersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3006,7 +3095,7 @@ func (x *ListRoutersRequest) String() string {
 func (*ListRoutersRequest) ProtoMessage() {}
 
 func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3019,7 +3108,7 @@ func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListRoutersRequest) GetService() string {
@@ -3060,7 +3149,7 @@ type ListRoutersResponse struct {
 
 func (x *ListRoutersResponse) Reset() {
 	*x = ListRoutersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3161,7 @@ func (x *ListRoutersResponse) String() string {
 func (*ListRoutersResponse) ProtoMessage() {}
 
 func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3174,7 @@ func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListRoutersResponse) GetService() string {
@@ -3180,7 +3269,7 @@ type Router struct {
 
 func (x *Router) Reset() {
 	*x = Router{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3281,7 @@ func (x *Router) String() string {
 func (*Router) ProtoMessage() {}
 
 func (x *Router) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3294,7 @@ func (x *Router) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Router.ProtoReflect.Descriptor instead.
 func (*Router) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Router) GetRole() string {
@@ -3294,7 +3383,7 @@ type GetPropagationRequest struct {
 
 func (x *GetPropagationRequest) Reset() {
 	*x = GetPropagationRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3306,7 +3395,7 @@ func (x *GetPropagationRequest) String() string {
 func (*GetPropagationRequest) ProtoMessage() {}
 
 func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3319,7 +3408,7 @@ func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationRequest.ProtoReflect.Descriptor instead.
 func (*GetPropagationRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetPropagationRequest) GetService() string {
@@ -3352,7 +3441,7 @@ type GetPropagationResponse struct {
 
 func (x *GetPropagationResponse) Reset() {
 	*x = GetPropagationResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3453,7 @@ func (x *GetPropagationResponse) String() string {
 func (*GetPropagationResponse) ProtoMessage() {}
 
 func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3466,7 @@ func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationResponse.ProtoReflect.Descriptor instead.
 func (*GetPropagationResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetPropagationResponse) GetService() string {
@@ -3468,7 +3557,7 @@ type PropagationLatency struct {
 
 func (x *PropagationLatency) Reset() {
 	*x = PropagationLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3569,7 @@ func (x *PropagationLatency) String() string {
 func (*PropagationLatency) ProtoMessage() {}
 
 func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3582,7 @@ func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationLatency.ProtoReflect.Descriptor instead.
 func (*PropagationLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PropagationLatency) GetKind() string {
@@ -3547,7 +3636,7 @@ type PropagationPromise struct {
 
 func (x *PropagationPromise) Reset() {
 	*x = PropagationPromise{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3559,7 +3648,7 @@ func (x *PropagationPromise) String() string {
 func (*PropagationPromise) ProtoMessage() {}
 
 func (x *PropagationPromise) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3572,7 +3661,7 @@ func (x *PropagationPromise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationPromise.ProtoReflect.Descriptor instead.
 func (*PropagationPromise) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PropagationPromise) GetKind() string {
@@ -3626,7 +3715,7 @@ type ListFlapsRequest struct {
 
 func (x *ListFlapsRequest) Reset() {
 	*x = ListFlapsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3727,7 @@ func (x *ListFlapsRequest) String() string {
 func (*ListFlapsRequest) ProtoMessage() {}
 
 func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3740,7 @@ func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsRequest.ProtoReflect.Descriptor instead.
 func (*ListFlapsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListFlapsRequest) GetService() string {
@@ -3677,7 +3766,7 @@ type ListFlapsResponse struct {
 
 func (x *ListFlapsResponse) Reset() {
 	*x = ListFlapsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3778,7 @@ func (x *ListFlapsResponse) String() string {
 func (*ListFlapsResponse) ProtoMessage() {}
 
 func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3791,7 @@ func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsResponse.ProtoReflect.Descriptor instead.
 func (*ListFlapsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListFlapsResponse) GetService() string {
@@ -3750,7 +3839,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +3851,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3775,7 +3864,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Quarantine) GetInstance() string {
@@ -3821,7 +3910,7 @@ type DiffRuntimeRequest struct {
 
 func (x *DiffRuntimeRequest) Reset() {
 	*x = DiffRuntimeRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3833,7 +3922,7 @@ func (x *DiffRuntimeRequest) String() string {
 func (*DiffRuntimeRequest) ProtoMessage() {}
 
 func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3846,7 +3935,7 @@ func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeRequest.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
 }
 
 type DiffRuntimeResponse struct {
@@ -3861,7 +3950,7 @@ type DiffRuntimeResponse struct {
 
 func (x *DiffRuntimeResponse) Reset() {
 	*x = DiffRuntimeResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +3962,7 @@ func (x *DiffRuntimeResponse) String() string {
 func (*DiffRuntimeResponse) ProtoMessage() {}
 
 func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +3975,7 @@ func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeResponse.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DiffRuntimeResponse) GetSources() []*RuntimeSource {
@@ -3932,7 +4021,7 @@ type RuntimeSource struct {
 
 func (x *RuntimeSource) Reset() {
 	*x = RuntimeSource{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4033,7 @@ func (x *RuntimeSource) String() string {
 func (*RuntimeSource) ProtoMessage() {}
 
 func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4046,7 @@ func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSource.ProtoReflect.Descriptor instead.
 func (*RuntimeSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RuntimeSource) GetSource() string {
@@ -4020,7 +4109,7 @@ type RuntimeDifference struct {
 
 func (x *RuntimeDifference) Reset() {
 	*x = RuntimeDifference{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4121,7 @@ func (x *RuntimeDifference) String() string {
 func (*RuntimeDifference) ProtoMessage() {}
 
 func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4134,7 @@ func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeDifference.ProtoReflect.Descriptor instead.
 func (*RuntimeDifference) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RuntimeDifference) GetSource() string {
@@ -4109,7 +4198,7 @@ type TestContractRequest struct {
 
 func (x *TestContractRequest) Reset() {
 	*x = TestContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4210,7 @@ func (x *TestContractRequest) String() string {
 func (*TestContractRequest) ProtoMessage() {}
 
 func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4223,7 @@ func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractRequest.ProtoReflect.Descriptor instead.
 func (*TestContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TestContractRequest) GetService() string {
@@ -4191,7 +4280,7 @@ type TestContractResponse struct {
 
 func (x *TestContractResponse) Reset() {
 	*x = TestContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4203,7 +4292,7 @@ func (x *TestContractResponse) String() string {
 func (*TestContractResponse) ProtoMessage() {}
 
 func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4216,7 +4305,7 @@ func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractResponse.ProtoReflect.Descriptor instead.
 func (*TestContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *TestContractResponse) GetService() string {
@@ -4324,7 +4413,7 @@ type TestedRemoval struct {
 
 func (x *TestedRemoval) Reset() {
 	*x = TestedRemoval{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4336,7 +4425,7 @@ func (x *TestedRemoval) String() string {
 func (*TestedRemoval) ProtoMessage() {}
 
 func (x *TestedRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4349,7 +4438,7 @@ func (x *TestedRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestedRemoval.ProtoReflect.Descriptor instead.
 func (*TestedRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TestedRemoval) GetInstance() string {
@@ -4403,7 +4492,7 @@ type TestedTrip struct {
 
 func (x *TestedTrip) Reset() {
 	*x = TestedTrip{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4504,7 @@ func (x *TestedTrip) String() string {
 func (*TestedTrip) ProtoMessage() {}
 
 func (x *TestedTrip) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4517,7 @@ func (x *TestedTrip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestedTrip.ProtoReflect.Descriptor instead.
 func (*TestedTrip) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TestedTrip) GetAt() *timestamppb.Timestamp {
@@ -4483,7 +4572,7 @@ type SetExternalRequest struct {
 
 func (x *SetExternalRequest) Reset() {
 	*x = SetExternalRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4584,7 @@ func (x *SetExternalRequest) String() string {
 func (*SetExternalRequest) ProtoMessage() {}
 
 func (x *SetExternalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4597,7 @@ func (x *SetExternalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExternalRequest.ProtoReflect.Descriptor instead.
 func (*SetExternalRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetExternalRequest) GetService() string {
@@ -4534,7 +4623,7 @@ type SetExternalResponse struct {
 
 func (x *SetExternalResponse) Reset() {
 	*x = SetExternalResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4635,7 @@ func (x *SetExternalResponse) String() string {
 func (*SetExternalResponse) ProtoMessage() {}
 
 func (x *SetExternalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4648,7 @@ func (x *SetExternalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExternalResponse.ProtoReflect.Descriptor instead.
 func (*SetExternalResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetExternalResponse) GetExternal() *External {
@@ -4577,7 +4666,7 @@ type ListExternalsRequest struct {
 
 func (x *ListExternalsRequest) Reset() {
 	*x = ListExternalsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4678,7 @@ func (x *ListExternalsRequest) String() string {
 func (*ListExternalsRequest) ProtoMessage() {}
 
 func (x *ListExternalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4691,7 @@ func (x *ListExternalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListExternalsRequest.ProtoReflect.Descriptor instead.
 func (*ListExternalsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
 type ListExternalsResponse struct {
@@ -4614,7 +4703,7 @@ type ListExternalsResponse struct {
 
 func (x *ListExternalsResponse) Reset() {
 	*x = ListExternalsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4626,7 +4715,7 @@ func (x *ListExternalsResponse) String() string {
 func (*ListExternalsResponse) ProtoMessage() {}
 
 func (x *ListExternalsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4639,7 +4728,7 @@ func (x *ListExternalsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListExternalsResponse.ProtoReflect.Descriptor instead.
 func (*ListExternalsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListExternalsResponse) GetExternals() []*External {
@@ -4661,7 +4750,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4673,7 +4762,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4686,7 +4775,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *External) GetService() string {
@@ -4716,7 +4805,7 @@ type ExternalEndpoint struct {
 
 func (x *ExternalEndpoint) Reset() {
 	*x = ExternalEndpoint{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4728,7 +4817,7 @@ func (x *ExternalEndpoint) String() string {
 func (*ExternalEndpoint) ProtoMessage() {}
 
 func (x *ExternalEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4741,7 +4830,7 @@ func (x *ExternalEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalEndpoint.ProtoReflect.Descriptor instead.
 func (*ExternalEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ExternalEndpoint) GetAddress() string {
@@ -4774,7 +4863,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4875,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4888,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetPolicyRequest) GetService() string {
@@ -4821,7 +4910,7 @@ type GetPolicyResponse struct {
 
 func (x *GetPolicyResponse) Reset() {
 	*x = GetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4833,7 +4922,7 @@ func (x *GetPolicyResponse) String() string {
 func (*GetPolicyResponse) ProtoMessage() {}
 
 func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4846,7 +4935,7 @@ func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*GetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetPolicyResponse) GetService() string {
@@ -4882,7 +4971,7 @@ type SetPolicyRequest struct {
 
 func (x *SetPolicyRequest) Reset() {
 	*x = SetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4894,7 +4983,7 @@ func (x *SetPolicyRequest) String() string {
 func (*SetPolicyRequest) ProtoMessage() {}
 
 func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4907,7 +4996,7 @@ func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetPolicyRequest) GetService() string {
@@ -4940,7 +5029,7 @@ type SetPolicyResponse struct {
 
 func (x *SetPolicyResponse) Reset() {
 	*x = SetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4952,7 +5041,7 @@ func (x *SetPolicyResponse) String() string {
 func (*SetPolicyResponse) ProtoMessage() {}
 
 func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4965,7 +5054,7 @@ func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
@@ -4998,7 +5087,7 @@ type ServicePolicy struct {
 
 func (x *ServicePolicy) Reset() {
 	*x = ServicePolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5010,7 +5099,7 @@ func (x *ServicePolicy) String() string {
 func (*ServicePolicy) ProtoMessage() {}
 
 func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5023,7 +5112,7 @@ func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePolicy.ProtoReflect.Descriptor instead.
 func (*ServicePolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ServicePolicy) GetOwner() string {
@@ -5089,7 +5178,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5101,7 +5190,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5114,7 +5203,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5143,7 +5232,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5244,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5257,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5200,7 +5289,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5212,7 +5301,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5225,7 +5314,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5265,7 +5354,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5366,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5379,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*GuardState {
@@ -5349,7 +5438,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
 	"\x16ExplainInstanceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\xb1\x02\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xf1\x02\n" +
 	"\x17ExplainInstanceResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\binstance\x18\x02 \x01(\v2\x1d.fairlead.v1.InstanceStandingR\binstance\x12\x10\n" +
@@ -5358,7 +5447,14 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04next\x18\x05 \x01(\tR\x04next\x12\x12\n" +
 	"\x04view\x18\x06 \x01(\tR\x04view\x12:\n" +
 	"\fview_holders\x18\a \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12/\n" +
-	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\"d\n" +
+	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x12>\n" +
+	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\"\xcb\x01\n" +
+	"\fRequestStats\x12\x1a\n" +
+	"\brequests\x18\x01 \x01(\rR\brequests\x12\x16\n" +
+	"\x06errors\x18\x02 \x01(\rR\x06errors\x12+\n" +
+	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
+	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12-\n" +
+	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\"d\n" +
 	"\x16ListTransitionsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x14\n" +
@@ -5783,7 +5879,7 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_discovery_proto_rawDescData
 }
 
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*ListInstancesRequest)(nil),    // 0: fairlead.v1.ListInstancesRequest
 	(*ListInstancesResponse)(nil),   // 1: fairlead.v1.ListInstancesResponse
@@ -5792,209 +5888,214 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*Confidence)(nil),              // 4: fairlead.v1.Confidence
 	(*ExplainInstanceRequest)(nil),  // 5: fairlead.v1.ExplainInstanceRequest
 	(*ExplainInstanceResponse)(nil), // 6: fairlead.v1.ExplainInstanceResponse
-	(*ListTransitionsRequest)(nil),  // 7: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil), // 8: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),            // 9: fairlead.v1.PolicyChange
-	(*Transition)(nil),              // 10: fairlead.v1.Transition
-	(*GetContractRequest)(nil),      // 11: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),     // 12: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),      // 13: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),     // 14: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),          // 15: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),             // 16: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),           // 17: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),        // 18: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),      // 19: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),     // 20: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),            // 21: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),     // 22: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),    // 23: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),       // 24: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),      // 25: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),         // 26: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),        // 27: fairlead.v1.GetDrillResponse
-	(*EndDrillRequest)(nil),         // 28: fairlead.v1.EndDrillRequest
-	(*EndDrillResponse)(nil),        // 29: fairlead.v1.EndDrillResponse
-	(*Drill)(nil),                   // 30: fairlead.v1.Drill
-	(*DrillRouter)(nil),             // 31: fairlead.v1.DrillRouter
-	(*DrillParty)(nil),              // 32: fairlead.v1.DrillParty
-	(*DrillVerdict)(nil),            // 33: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),  // 34: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil), // 35: fairlead.v1.ListSubscribersResponse
-	(*HeldVersion)(nil),             // 36: fairlead.v1.HeldVersion
-	(*SubscriberRow)(nil),           // 37: fairlead.v1.SubscriberRow
-	(*ListRoutersRequest)(nil),      // 38: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),     // 39: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                  // 40: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),   // 41: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),  // 42: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),      // 43: fairlead.v1.PropagationLatency
-	(*PropagationPromise)(nil),      // 44: fairlead.v1.PropagationPromise
-	(*ListFlapsRequest)(nil),        // 45: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),       // 46: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),              // 47: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),      // 48: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),     // 49: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),           // 50: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),       // 51: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),     // 52: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),    // 53: fairlead.v1.TestContractResponse
-	(*TestedRemoval)(nil),           // 54: fairlead.v1.TestedRemoval
-	(*TestedTrip)(nil),              // 55: fairlead.v1.TestedTrip
-	(*SetExternalRequest)(nil),      // 56: fairlead.v1.SetExternalRequest
-	(*SetExternalResponse)(nil),     // 57: fairlead.v1.SetExternalResponse
-	(*ListExternalsRequest)(nil),    // 58: fairlead.v1.ListExternalsRequest
-	(*ListExternalsResponse)(nil),   // 59: fairlead.v1.ListExternalsResponse
-	(*External)(nil),                // 60: fairlead.v1.External
-	(*ExternalEndpoint)(nil),        // 61: fairlead.v1.ExternalEndpoint
-	(*GetPolicyRequest)(nil),        // 62: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),       // 63: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),        // 64: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),       // 65: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),           // 66: fairlead.v1.ServicePolicy
-	(*GuardPolicy)(nil),             // 67: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),              // 68: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),      // 69: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),     // 70: fairlead.v1.DecideGuardResponse
-	nil,                             // 71: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),           // 72: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),   // 73: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 74: google.protobuf.Duration
-	(*ViewHolder)(nil),              // 75: fairlead.v1.ViewHolder
+	(*RequestStats)(nil),            // 7: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),  // 8: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil), // 9: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),            // 10: fairlead.v1.PolicyChange
+	(*Transition)(nil),              // 11: fairlead.v1.Transition
+	(*GetContractRequest)(nil),      // 12: fairlead.v1.GetContractRequest
+	(*GetContractResponse)(nil),     // 13: fairlead.v1.GetContractResponse
+	(*SetContractRequest)(nil),      // 14: fairlead.v1.SetContractRequest
+	(*SetContractResponse)(nil),     // 15: fairlead.v1.SetContractResponse
+	(*HealthContract)(nil),          // 16: fairlead.v1.HealthContract
+	(*HealthCheck)(nil),             // 17: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),           // 18: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),        // 19: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),      // 20: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),     // 21: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),            // 22: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),     // 23: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),    // 24: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),       // 25: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),      // 26: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),         // 27: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),        // 28: fairlead.v1.GetDrillResponse
+	(*EndDrillRequest)(nil),         // 29: fairlead.v1.EndDrillRequest
+	(*EndDrillResponse)(nil),        // 30: fairlead.v1.EndDrillResponse
+	(*Drill)(nil),                   // 31: fairlead.v1.Drill
+	(*DrillRouter)(nil),             // 32: fairlead.v1.DrillRouter
+	(*DrillParty)(nil),              // 33: fairlead.v1.DrillParty
+	(*DrillVerdict)(nil),            // 34: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),  // 35: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil), // 36: fairlead.v1.ListSubscribersResponse
+	(*HeldVersion)(nil),             // 37: fairlead.v1.HeldVersion
+	(*SubscriberRow)(nil),           // 38: fairlead.v1.SubscriberRow
+	(*ListRoutersRequest)(nil),      // 39: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),     // 40: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                  // 41: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),   // 42: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),  // 43: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),      // 44: fairlead.v1.PropagationLatency
+	(*PropagationPromise)(nil),      // 45: fairlead.v1.PropagationPromise
+	(*ListFlapsRequest)(nil),        // 46: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),       // 47: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),              // 48: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),      // 49: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),     // 50: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),           // 51: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),       // 52: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),     // 53: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),    // 54: fairlead.v1.TestContractResponse
+	(*TestedRemoval)(nil),           // 55: fairlead.v1.TestedRemoval
+	(*TestedTrip)(nil),              // 56: fairlead.v1.TestedTrip
+	(*SetExternalRequest)(nil),      // 57: fairlead.v1.SetExternalRequest
+	(*SetExternalResponse)(nil),     // 58: fairlead.v1.SetExternalResponse
+	(*ListExternalsRequest)(nil),    // 59: fairlead.v1.ListExternalsRequest
+	(*ListExternalsResponse)(nil),   // 60: fairlead.v1.ListExternalsResponse
+	(*External)(nil),                // 61: fairlead.v1.External
+	(*ExternalEndpoint)(nil),        // 62: fairlead.v1.ExternalEndpoint
+	(*GetPolicyRequest)(nil),        // 63: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),       // 64: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),        // 65: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),       // 66: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),           // 67: fairlead.v1.ServicePolicy
+	(*GuardPolicy)(nil),             // 68: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),              // 69: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),      // 70: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),     // 71: fairlead.v1.DecideGuardResponse
+	nil,                             // 72: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),           // 73: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),   // 74: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 75: google.protobuf.Duration
+	(*ViewHolder)(nil),              // 76: fairlead.v1.ViewHolder
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	3,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
 	2,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
-	72,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	73,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
-	73,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
+	73,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	74,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
+	74,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
 	4,   // 5: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
-	74,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	75,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	3,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
-	75,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	76,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
 	2,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
-	10,  // 10: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	9,   // 11: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	73,  // 12: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	73,  // 13: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	15,  // 14: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	15,  // 15: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	15,  // 16: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	17,  // 17: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	18,  // 18: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	16,  // 19: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	21,  // 20: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	74,  // 21: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
-	74,  // 22: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
-	73,  // 23: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	74,  // 24: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
-	74,  // 25: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
-	74,  // 26: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
-	30,  // 27: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	30,  // 28: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	73,  // 29: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	74,  // 30: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
-	74,  // 31: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	32,  // 32: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
-	33,  // 33: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	31,  // 34: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	74,  // 35: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
-	74,  // 36: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
-	74,  // 37: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
-	74,  // 38: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
-	74,  // 39: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
-	74,  // 40: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
-	36,  // 41: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
-	37,  // 42: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
-	74,  // 43: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
-	74,  // 44: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
-	74,  // 45: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
-	74,  // 46: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
-	40,  // 47: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	74,  // 48: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
-	43,  // 49: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	44,  // 50: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
-	37,  // 51: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
-	74,  // 52: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
-	74,  // 53: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	74,  // 54: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
-	74,  // 55: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	74,  // 56: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	74,  // 57: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
-	47,  // 58: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	73,  // 59: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	74,  // 60: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
-	10,  // 61: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
-	50,  // 62: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	51,  // 63: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	74,  // 64: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	15,  // 65: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	74,  // 66: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	73,  // 67: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	73,  // 68: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	54,  // 69: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
-	54,  // 70: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
-	55,  // 71: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
-	73,  // 72: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
-	73,  // 73: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
-	61,  // 74: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	60,  // 75: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
-	60,  // 76: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
-	61,  // 77: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	66,  // 78: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	66,  // 79: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	66,  // 80: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	67,  // 81: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	68,  // 82: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	71,  // 83: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	2,   // 84: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
-	0,   // 85: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	5,   // 86: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	7,   // 87: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	11,  // 88: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	13,  // 89: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	19,  // 90: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	45,  // 91: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	48,  // 92: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	52,  // 93: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	56,  // 94: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
-	58,  // 95: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
-	62,  // 96: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	64,  // 97: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	69,  // 98: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	34,  // 99: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	38,  // 100: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	41,  // 101: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	22,  // 102: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	24,  // 103: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	26,  // 104: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	28,  // 105: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
-	1,   // 106: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	6,   // 107: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	8,   // 108: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	12,  // 109: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	14,  // 110: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	20,  // 111: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	46,  // 112: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	49,  // 113: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	53,  // 114: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	57,  // 115: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
-	59,  // 116: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
-	63,  // 117: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	65,  // 118: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	70,  // 119: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	35,  // 120: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	39,  // 121: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	42,  // 122: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	23,  // 123: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	25,  // 124: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	27,  // 125: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	29,  // 126: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
-	106, // [106:127] is the sub-list for method output_type
-	85,  // [85:106] is the sub-list for method input_type
-	85,  // [85:85] is the sub-list for extension type_name
-	85,  // [85:85] is the sub-list for extension extendee
-	0,   // [0:85] is the sub-list for field type_name
+	7,   // 10: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	75,  // 11: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	75,  // 12: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	75,  // 13: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	11,  // 14: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	10,  // 15: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	74,  // 16: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	74,  // 17: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	16,  // 18: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	16,  // 19: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	16,  // 20: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	18,  // 21: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	19,  // 22: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	17,  // 23: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	22,  // 24: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	75,  // 25: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
+	75,  // 26: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
+	74,  // 27: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	75,  // 28: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
+	75,  // 29: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
+	75,  // 30: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
+	31,  // 31: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	31,  // 32: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	74,  // 33: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	75,  // 34: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
+	75,  // 35: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	33,  // 36: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
+	34,  // 37: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	32,  // 38: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	75,  // 39: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
+	75,  // 40: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
+	75,  // 41: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
+	75,  // 42: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
+	75,  // 43: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
+	75,  // 44: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
+	37,  // 45: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
+	38,  // 46: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
+	75,  // 47: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
+	75,  // 48: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
+	75,  // 49: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
+	75,  // 50: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
+	41,  // 51: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	75,  // 52: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
+	44,  // 53: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	45,  // 54: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
+	38,  // 55: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
+	75,  // 56: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
+	75,  // 57: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	75,  // 58: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
+	75,  // 59: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	75,  // 60: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	75,  // 61: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
+	48,  // 62: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	74,  // 63: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	75,  // 64: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
+	11,  // 65: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
+	51,  // 66: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	52,  // 67: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	75,  // 68: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	16,  // 69: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	75,  // 70: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	74,  // 71: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	74,  // 72: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 73: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
+	55,  // 74: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
+	56,  // 75: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
+	74,  // 76: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
+	74,  // 77: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
+	62,  // 78: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	61,  // 79: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
+	61,  // 80: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
+	62,  // 81: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	67,  // 82: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	67,  // 83: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
+	67,  // 84: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	68,  // 85: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	69,  // 86: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	72,  // 87: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	2,   // 88: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
+	0,   // 89: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	5,   // 90: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	8,   // 91: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	12,  // 92: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	14,  // 93: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	20,  // 94: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	46,  // 95: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	49,  // 96: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	53,  // 97: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	57,  // 98: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
+	59,  // 99: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
+	63,  // 100: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	65,  // 101: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	70,  // 102: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	35,  // 103: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	39,  // 104: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	42,  // 105: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	23,  // 106: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	25,  // 107: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	27,  // 108: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	29,  // 109: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
+	1,   // 110: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	6,   // 111: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	9,   // 112: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	13,  // 113: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	15,  // 114: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	21,  // 115: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	47,  // 116: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	50,  // 117: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	54,  // 118: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	58,  // 119: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
+	60,  // 120: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
+	64,  // 121: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	66,  // 122: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	71,  // 123: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	36,  // 124: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	40,  // 125: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	43,  // 126: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	24,  // 127: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	26,  // 128: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	28,  // 129: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	30,  // 130: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
+	110, // [110:131] is the sub-list for method output_type
+	89,  // [89:110] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6003,16 +6104,16 @@ func file_fairlead_v1_discovery_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
-	file_fairlead_v1_discovery_proto_msgTypes[15].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[18].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[67].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[16].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[19].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[68].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   72,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

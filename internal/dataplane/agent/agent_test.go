@@ -287,7 +287,7 @@ func TestOutcomesReachThePlaneAndThoseOfAnothersPicksDoNot(t *testing.T) {
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web"}})
 	l.waits("/v1/resolve/payments")
 	mine, theirs := l.get("/v1/pick/payments").text("pick"), l.by("token-of-the-web", "/v1/pick/payments").text("pick")
-	a := l.tell(`{"pick":"` + mine + `","outcome":"good","bytes":"100"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
+	a := l.tell(`{"pick":"` + mine + `","outcome":"good","bytes":"100","latency":"0.008s","busy":"2s"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
 	if a.text("taken") != "1" || a.text("discarded") != "2" {
 		t.Errorf("told: %v", a)
 	}
@@ -296,7 +296,9 @@ func TestOutcomesReachThePlaneAndThoseOfAnothersPicksDoNot(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	err := p.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool { return o["i1"].OK == 1 })
+	err := p.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool {
+		return o["i1"].OK == 1 && o["i1"].MaxLatency == 8*time.Millisecond && o["i1"].Busy == 2*time.Second
+	})
 	if o := p.Outcomes(); err != nil || o["i1"].Failed != 0 {
 		t.Errorf("reported %v: %v", o, err)
 	}

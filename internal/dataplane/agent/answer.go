@@ -118,7 +118,9 @@ func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.Repo
 			resp.Discarded++
 			continue
 		}
-		p.pick.DoneBytes(outcomes[i], o.GetBytes())
+		p.pick.DoneWith(outcomes[i], resolver.Measurement{
+			Bytes: o.GetBytes(), Latency: o.GetLatency().AsDuration(), Busy: o.GetBusy().AsDuration(),
+		})
 		resp.Taken++
 	}
 	a.metrics.outcomes.WithLabelValues("taken").Add(float64(resp.GetTaken()))

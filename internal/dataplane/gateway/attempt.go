@@ -17,6 +17,9 @@ type attempt struct {
 	m    *member
 	c    *conn // nil until there is one
 	head head
+	// latency is the time from the end of the request to the final response header. It is zero if the
+	// response came first.
+	latency time.Duration
 	// declares says that trailers may follow by the names in the head.
 	declares bool
 	// bodyAttached records that the request body is being, or has been, written to c.
@@ -36,11 +39,12 @@ type attempt struct {
 // another lease; false that it was answered.
 func (x *exchange) try() (again bool) {
 	a := attempt{x: x, m: x.ticket.inst.Owner.(*member)}
-	refused := false
+	refused, start := false, time.Now()
 	// Closing is the fence: the credit is free only when nothing of the exchange
 	// is left, also when the answer is cut off by a panic.
 	defer func() {
 		a.close()
+		a.m.seen.timing.Record(0, time.Since(start))
 		if refused {
 			a.m.refused()
 		} else {
@@ -158,6 +162,7 @@ func (a *attempt) exchange() error {
 	if h.status == http.StatusSwitchingProtocols {
 		return a.switchProtocols(h)
 	}
+	a.latency = x.body.sinceSent()
 	a.head, a.declares = h, f.chunked && len(h.header["Trailer"]) > 0
 	return a.respond(f)
 }

@@ -326,6 +326,19 @@ func (b *body) wholeAt() (at time.Time, whole bool) {
 	return b.sentAt, b.sent
 }
 
+// sinceSent returns the time since the whole request was written, or zero if it has not been. It
+// must not wait for the lock: an upload may be blocked until the response is read.
+func (b *body) sinceSent() time.Duration {
+	if !b.mu.TryLock() {
+		return 0
+	}
+	defer b.mu.Unlock()
+	if !b.sent {
+		return 0
+	}
+	return time.Since(b.sentAt)
+}
+
 // resendable says that the body can be sent from its beginning.
 func (b *body) resendable() bool {
 	if b.src == nil {

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // seen counts what became of the requests to one instance since it was taken
@@ -16,6 +17,7 @@ import (
 type seen struct {
 	ok, failed, refused, unanswered atomic.Uint32
 	bytes                           atomic.Uint64
+	timing                          outcome.Recorder
 }
 
 // count notes how an exchange ended. What the caller ended says nothing of the
@@ -35,6 +37,7 @@ func (a *attempt) count(err error) {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
 	case err == nil && a.head.status < http.StatusInternalServerError:
 		s.ok.Add(1)
+		s.timing.Record(a.latency, 0)
 	case a.c == nil && errors.Is(err, syscall.ECONNREFUSED):
 		s.refused.Add(1)
 		s.failed.Add(1)
@@ -52,6 +55,7 @@ func (s *seen) take(id string) *pb.OutcomeRow {
 		return nil
 	}
 	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), s.bytes.Swap(0)
+	r.BusyMicros, r.Latency = s.timing.Flush()
 	return r
 }
 

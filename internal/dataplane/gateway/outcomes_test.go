@@ -45,6 +45,7 @@ func (w *witness) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) erro
 			}
 			x := w.sums[r.GetInstance()]
 			x.Ok, x.Failed, x.Refused = x.Ok+r.GetOk(), x.Failed+r.GetFailed(), x.Refused+r.GetRefused()
+			x.BusyMicros, x.Latency = x.BusyMicros+r.GetBusyMicros(), append(x.Latency, r.GetLatency()...)
 			x.Bytes, x.Unanswered = x.Bytes+r.GetBytes(), x.Unanswered+r.GetUnanswered()
 		}
 		w.mu.Unlock()
@@ -129,6 +130,13 @@ func TestTheOutcomeOfEachRequestIsReportedOfTheInstanceThatHadIt(t *testing.T) {
 	until(t, "the report of 7 good and 4 failed", func() bool { return w.saw("hello-a") == [3]uint32{7, 4, 0} })
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	var timed uint64
+	for _, entry := range w.sums["hello-a"].GetLatency() {
+		timed += entry / 32
+	}
+	if busy := w.sums["hello-a"].GetBusyMicros(); timed == 0 || timed > 7 || busy == 0 {
+		t.Errorf("got %d latency samples for 7 successes, and busy time %d", timed, busy)
+	}
 	if !maps.Equal(w.zones, map[string]bool{"north": true}) {
 		t.Errorf("the gateway stands in the north, and its reports name %v", w.zones)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -243,6 +244,8 @@ type Standing struct {
 	Declared eligibility.Profile
 	// Served is its weight in the view, in thousandths; 0 where it is not in it.
 	Served int
+	// Stats sums its recent requests.
+	Stats outcome.Stats
 }
 
 // Standings are a service's instances, by identity. False says that nothing is
@@ -262,6 +265,7 @@ func (p *Plane) Standings(name string) ([]Standing, bool) {
 	out := make([]Standing, len(all))
 	for i, s := range all {
 		out[i] = Standing{Standing: s, At: t.records.at(name, s.ID), Said: said[s.ID], Findings: findings, Declared: declared}
+		out[i].Stats = t.ingest.RecentStats(s.Handle)
 		if published == nil {
 			continue
 		}

@@ -6,8 +6,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// StatsWindow is the number of seconds for which a sealed row counts in [Ingest.RecentStats].
-const StatsWindow = 30
+// statsWindow is the number of seconds for which a sealed row counts in [Ingest.RecentStats].
+const statsWindow = 30
 
 type sealedStats struct {
 	tick  int64
@@ -27,10 +27,10 @@ func (o *open) sealStats(now int64) *outcome.Stats {
 }
 
 func (o *open) expireStats(now int64) {
-	o.recent = slices.DeleteFunc(o.recent, func(s sealedStats) bool { return now-s.tick >= StatsWindow })
+	o.recent = slices.DeleteFunc(o.recent, func(s sealedStats) bool { return now-s.tick >= statsWindow })
 }
 
-// RecentStats sums an instance's unsealed requests and those sealed within [StatsWindow].
+// RecentStats sums an instance's unsealed requests and those sealed within statsWindow.
 func (in *Ingest) RecentStats(handle uint32) outcome.Stats {
 	in.mu.Lock()
 	defer in.mu.Unlock()

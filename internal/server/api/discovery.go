@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -172,6 +174,7 @@ func (a *API) ExplainInstance(ctx context.Context, req *connect.Request[fairlead
 	s := all[i]
 	out := &fairleadv1.ExplainInstanceResponse{
 		Service: name, Instance: standingTo(s, w), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
+		RequestStats: requestStatsTo(s.Stats),
 	}
 	out.View, out.ViewHolders = a.viewHolders(name)
 	out.Guards = a.guards(name)
@@ -201,4 +204,16 @@ func (a *API) ListTransitions(ctx context.Context, req *connect.Request[fairlead
 		}
 	}
 	return connect.NewResponse(out), nil
+}
+
+func requestStatsTo(s outcome.Stats) *fairleadv1.RequestStats {
+	if s.Requests == 0 {
+		return nil
+	}
+	busy := time.Duration(min(s.BusyMicros, math.MaxInt64/1000)) * time.Microsecond
+	m := &fairleadv1.RequestStats{Requests: s.Requests, Errors: s.Errors, Busy: durationpb.New(busy)}
+	if len(s.Latency) > 0 {
+		m.P50, m.P99 = durationpb.New(s.Latency.Quantile(0.5)), durationpb.New(s.Latency.Quantile(0.99))
+	}
+	return m
 }

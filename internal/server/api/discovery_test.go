@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -20,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
@@ -311,6 +313,24 @@ func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 		q := r.Msg.GetQuarantines()
 		if len(q) != 1 || q[0].GetInstance() != "i1" || !q[0].GetInForce() || len(q[0].GetEarnedBy()) != 5 || r.Msg.GetChanges() != 2 || q[0].GetLength().AsDuration() != time.Minute {
 			t.Errorf("told is %v", r.Msg)
+		}
+	})
+}
+
+func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *world) {
+		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
+		s.Stats = outcome.Stats{Requests: 105, Errors: 5}
+		s.Stats.BusyMicros, s.Stats.Latency = math.MaxUint64, outcome.Histogram{50*32 + 2, 49*32 + 10, 32 + 20}
+		w.seeing(&believed{observing: true, standings: []engine.Standing{s}})
+		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := r.Msg.GetRequestStats()
+		if got.GetRequests() != 105 || got.GetErrors() != 5 || got.GetBusy().AsDuration() <= 0 ||
+			got.GetP50().AsDuration() != time.Millisecond || got.GetP99().AsDuration() != 16*time.Millisecond {
+			t.Errorf("got %v", got)
 		}
 	})
 }

@@ -1,0 +1,68 @@
+package evidence
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
+
+func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
+	var capped []eligibility.Evidence
+	for _, failed := range []uint32{1, 50} { // 0.1% and 5%
+		timing := outcome.Timing{BusyMicros: 77, Latency: outcome.Histogram{900*32 + uint64(failed/2)}}
+		in, _, _ := services(1, "a")
+		row := outcome.Row{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
+		in.Outcomes(NewReporter("gateway/g"), Batch{Number: 1, Rows: []outcome.Row{row}})
+		var b bytes.Buffer
+		if err := (&Segment{Ticks: []Tick{in.Seal()}}).Encode(&b); err != nil {
+			t.Fatal(err)
+		}
+		s, err := Decode(&b)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := s.Ticks[0].Rows[0]
+		if d := cmp.Diff(&outcome.Stats{Requests: 1000, Errors: failed, Timing: timing}, got.Stats); d != "" {
+			t.Error(d)
+		}
+		capped = append(capped, got.Evidence)
+	}
+	if d := cmp.Diff(capped[0], capped[1]); d != "" {
+		t.Errorf("the input to verdicts differs: %s", d)
+	}
+}
+
+func TestStats_CountEachRequestOnceAndExpire(t *testing.T) {
+	in, _, _ := services(1, "a")
+	var stored uint32
+	seal := func() {
+		for _, row := range in.Seal().Rows {
+			if row.Stats != nil {
+				stored += row.Stats.Requests
+			}
+		}
+	}
+	for second := range uint32(20) {
+		var refused uint32
+		if second%7 == 0 {
+			refused = 1
+		}
+		for range 50 { // streams that share one identity's quota
+			row := outcome.Row{Instance: 1, OK: 100 - refused, Failed: refused, Refused: refused}
+			in.Outcomes(NewReporter("service/web"), Batch{Number: 1, Rows: []outcome.Row{row}})
+			in.SealEarly(func(TickRow) bool { return second%2 == 0 })
+		}
+		seal()
+	}
+	recent := in.RecentStats(1).Requests
+	for range statsWindow + cleanRun {
+		seal()
+	}
+	if left := in.RecentStats(1).Requests; recent != 100_000 || stored != recent || left != 0 {
+		t.Errorf("got %d recent, %d stored and %d unexpired requests", recent, stored, left)
+	}
+}
