@@ -66,7 +66,8 @@ func TestADrillIsNotBegunAtATerminalWhereNobodySaysYes(t *testing.T) {
 	os.Stdin = nobody
 	defer func() { os.Stdin = was }()
 	p, drills := newPlaneFor(t), &drillsAtHand{}
-	p.api.Drills = drills
+	p.config.Drills = drills
+	p.api.Store(api.New(p.config).Handler())
 	code, text := p.atTerminal(t, "cluster", "drill", "control-plane")
 	if code != ExitRefused || !strings.Contains(text, "Begin? Type yes: ") || !strings.Contains(text, "the drill was not begun") {
 		t.Errorf("exit code %d: %s", code, text)

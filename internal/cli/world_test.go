@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,6 +39,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -135,7 +136,8 @@ type plane struct {
 	bucket    *dir.Bucket
 	authority *identity.Authority
 	views     *surface.Server
-	api       *api.API
+	config    api.Config
+	api       atomic.Value // http.Handler
 	server    *http.Server
 	served    chan error
 
@@ -169,10 +171,10 @@ func newPlane(work string) (*plane, error) {
 	}
 	p.views = surface.New(surface.Config{})
 	p.views.Begin(p.Epoch())
-	p.api = api.New(api.Config{
+	p.config = api.Config{
 		Store: p.store, Bucket: p.bucket, Hosts: hosts{p}, Gateways: gateways{}, Logs: p, Leader: p, Authority: p.authority, Discovery: p, Runtime: p, Registry: p, Views: p.views,
-		NewID: func() string { return ulid.Make().String() }, Rand: rand.Reader,
-	})
+	}
+	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	p.stop = cancel
 	go func() { p.followed <- p.follow(ctx) }()
@@ -185,7 +187,10 @@ func (p *plane) open() error {
 	if err != nil {
 		return err
 	}
-	p.server, p.served = &http.Server{Handler: p.counted(identity.LocalMiddleware("ann", p.api.Handler()))}, make(chan error, 1)
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p.api.Load().(http.Handler).ServeHTTP(w, r)
+	})
+	p.server, p.served = &http.Server{Handler: p.counted(identity.LocalMiddleware("ann", handler))}, make(chan error, 1)
 	go func(s *http.Server, served chan error) { served <- s.Serve(l) }(p.server, p.served)
 	return nil
 }
@@ -379,7 +384,7 @@ func (p *plane) obey(d service.Desired) error {
 		return nil
 	}
 	if d.Deleted {
-		return p.erase(service.KindDesired, d.Service)
+		return errors.Join(p.erase(ownership.Kind, d.Service), p.erase(service.KindDesired, d.Service))
 	}
 	return p.deployed(d)
 }

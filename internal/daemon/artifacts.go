@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 )
 
 // artifactMetrics say what the bucket holds.
@@ -29,7 +29,7 @@ func newArtifactMetrics(r *prometheus.Registry) artifactMetrics {
 // collectArtifacts deletes what nothing names, and says what it did, and where
 // what kept revisions name takes more room than all are to have.
 func (c *controlRole) collectArtifacts(ctx context.Context) {
-	did, err := c.api.CollectArtifacts(ctx, api.ArtifactGrace)
+	did, err := c.api.Artifacts.Collect(ctx, artifact.Grace)
 	c.artifacts.deleted.WithLabelValues("age").Add(float64(did.Deleted - did.Early))
 	c.artifacts.deleted.WithLabelValues("size").Add(float64(did.Early))
 	if err != nil {

@@ -2,7 +2,6 @@ package daemon
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -45,7 +45,7 @@ func (c *controlRole) assemble() {
 		Signer: c.authority, Rejected: func(host string) { rejected.WithLabelValues(host).Inc() },
 		PeerName: peerName, Logger: c.p.log.With("part", "attach"), Artifacts: c.artifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
-			return api.Coded(c.api.AuthorizeArtifact(ctx, host, digest))
+			return api.Coded(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
 		Relays: func() []string { return c.views.Doors().Relays },
 		Admit: func(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
@@ -89,7 +89,7 @@ func (c *controlRole) assemble() {
 	c.api = api.New(api.Config{
 		Drills: c.drills,
 		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: leases,
-		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, NewID: newID, Rand: rand.Reader, Version: c.p.Version, Log: c.p.log.With("part", "api"),
+		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
 		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})
@@ -166,7 +166,7 @@ func peerRole(ctx context.Context) (role, name string, err error) {
 
 // artifact opens an artifact by digest, for hosts.
 func (c *controlRole) artifact(ctx context.Context, digest string) (io.ReadCloser, error) {
-	r, _, err := c.bucket.Open(ctx, api.ArtifactName(digest))
+	r, _, err := c.bucket.Open(ctx, artifact.BlobName(digest))
 	return r, err
 }
 

@@ -24,15 +24,15 @@ type registrar struct {
 type registry = fairleadv1connect.RegistryServiceClient
 
 func (r registrar) Register(ctx context.Context, m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
-	return answer(ctx, r.c, m, r.c.api.Register, r.there, registry.Register)
+	return answer(ctx, r.c, m, r.c.api.Registry.Register, r.there, registry.Register)
 }
 
 func (r registrar) RenewLease(ctx context.Context, m *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
-	return answer(ctx, r.c, m, r.c.api.RenewLease, r.there, registry.RenewLease)
+	return answer(ctx, r.c, m, r.c.api.Registry.RenewLease, r.there, registry.RenewLease)
 }
 
 func (r registrar) Deregister(ctx context.Context, m *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
-	return answer(ctx, r.c, m, r.c.api.Deregister, r.there, registry.Deregister)
+	return answer(ctx, r.c, m, r.c.api.Registry.Deregister, r.there, registry.Deregister)
 }
 
 func (registrar) there(c *http.Client, url string) registry {
@@ -49,7 +49,7 @@ func (r resolving) Resolve(ctx context.Context, m *fairleadv1.ResolveRequest) (*
 	there := func(c *http.Client, url string) fairleadv1connect.ResolveServiceClient {
 		return fairleadv1connect.NewResolveServiceClient(c, url)
 	}
-	return answer(ctx, r.c, m, r.c.api.Resolve, there, fairleadv1connect.ResolveServiceClient.Resolve)
+	return answer(ctx, r.c, m, r.c.api.Resolver.Resolve, there, fairleadv1connect.ResolveServiceClient.Resolve)
 }
 
 type method[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)

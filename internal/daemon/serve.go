@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
 
 // serve opens the sockets and begins to lead.
@@ -38,8 +39,8 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	// 2. The leader and its ports, which tell others where this control listens.
 	c.assemble()
 	// Load revocations before serving. Failed writes are retried by followRefusals.
-	err = c.api.SyncRevocations(ctx)
-	if err != nil && !errors.Is(err, api.ErrRevocationsNotSaved) {
+	err = c.api.Enrollment.SyncRevocations(ctx)
+	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot read who is refused: %w", err), ln.Close(), c.socket.Close())
 	}
 	// 3. One TLS port: streams for roles, the API for operators.
@@ -75,7 +76,7 @@ const refusalsEvery = time.Second
 func (c *controlRole) followRefusals(ctx context.Context) error {
 	var away logthrottle.Outage
 	for sleep(ctx, refusalsEvery) {
-		switch err := c.api.SyncRevocations(ctx); {
+		switch err := c.api.Enrollment.SyncRevocations(ctx); {
 		case err == nil:
 			away.Back(time.Now())
 		case ctx.Err() == nil && away.Failed(time.Now()):
@@ -106,7 +107,7 @@ func (c *controlRole) doChores(ctx context.Context, apiAddr string) error {
 			continue
 		}
 		c.collectArtifacts(ctx)
-		if err := c.api.CollectTokens(ctx); err != nil {
+		if err := c.api.Enrollment.CollectTokens(ctx); err != nil {
 			c.p.log.Warn("cannot collect tokens", "error", err)
 		}
 	}

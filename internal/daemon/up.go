@@ -130,7 +130,10 @@ func (in *installation) lead(ctx context.Context) error {
 func (in *installation) open() error {
 	controls := []string{in.control.address}
 	mint := func(role identity.Role, name string) func(context.Context) (string, error) {
-		return func(ctx context.Context) (string, error) { return in.control.api.Mint(ctx, role, name) }
+		return func(ctx context.Context) (string, error) {
+			token, _, err := in.control.api.Enrollment.CreateToken(ctx, role, name, 0)
+			return token, err
+		}
 	}
 	// The user cannot choose these names, so a revoked one is replaced automatically.
 	unrevoked := in.control.refusals.UnrevokedName

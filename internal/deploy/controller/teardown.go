@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
 // teardown ends a service, be it one that only a gateway remembers: routes withdrawn and acknowledged, instances
@@ -194,7 +195,7 @@ func (j *job) forgetService(_ context.Context, r *saga.Run) error {
 		return nil
 	}
 	if s.Desired.Exists() {
-		r.Stage(drop(key(service.KindDesired, j.service), s.Desired.Version))
+		r.Stage(drop(key(service.KindDesired, j.service), s.Desired.Version), ownership.Release(j.service))
 	}
 	for _, c := range s.Claims {
 		r.Stage(drop(key(service.KindHostName, c.Value), c.Version))

@@ -2,97 +2,54 @@ package api
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
+	"net"
 	"slices"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
 
-// maxTokenTTL bounds how long a join token may lie about.
-const maxTokenTTL = 30 * 24 * time.Hour
+// adminAPI implements AdminAPIService.
+type adminAPI struct {
+	store      store.Store
+	state      *state.Reader
+	gateways   state.Gateways
+	leader     Leader
+	views      Views
+	enrollment *enrollment.Service
+	version    string
+}
 
 // CreateToken makes a token by which one of a role may join once.
-func (a *API) CreateToken(ctx context.Context, req *connect.Request[fairleadv1.CreateTokenRequest]) (*connect.Response[fairleadv1.CreateTokenResponse], error) {
+func (a *adminAPI) CreateToken(ctx context.Context, req *connect.Request[fairleadv1.CreateTokenRequest]) (*connect.Response[fairleadv1.CreateTokenResponse], error) {
 	m := req.Msg
-	role := identity.Role(m.GetRole())
-	if !slices.Contains([]identity.Role{identity.Host, identity.Gateway, identity.Prober, identity.Relay, identity.Agent, identity.Caller}, role) {
-		return nil, errcode.New(errcode.Invalid, "say --role host, gateway, prober, relay, agent or caller", "role %q cannot join by a token", m.GetRole())
-	}
-	ttl := m.GetTtl().AsDuration()
-	if ttl < 0 || ttl > maxTokenTTL {
-		return nil, errcode.New(errcode.Invalid, "", "a token cannot be good for %s: give up to %s", ttl, maxTokenTTL)
-	}
-	token, rec, err := a.mint(ctx, role, m.GetName(), ttl)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestamppb.New(rec.ExpiresAt)}), nil
-}
-
-// Mint makes a token for a role of this process, as CreateToken does for others.
-func (a *API) Mint(ctx context.Context, role identity.Role, name string) (string, error) {
-	token, _, err := a.mint(ctx, role, name, 0)
-	return token, err
-}
-
-func (a *API) mint(ctx context.Context, role identity.Role, name string, ttl time.Duration) (string, identity.TokenRecord, error) {
-	token, rec, err := identity.MintToken(role, name, a.Authority.Fingerprint(), a.Now(), ttl, a.Rand)
-	if err != nil {
-		return "", rec, errcode.Wrap(errcode.Invalid, "", err)
-	}
-	if err := a.notRevoked(ctx, role, name); err != nil {
-		return "", rec, err
-	}
-	body, err := json.Marshal(rec)
-	if err != nil {
-		return "", rec, fmt.Errorf("cannot encode token record: %w", err)
-	}
-	w := store.Apply{ID: a.NewID(), Writes: []store.Write{{Key: store.Key{Kind: service.KindToken, Name: rec.ID}, Body: body}}}
-	return token, rec, a.apply(ctx, w)
-}
-
-// CollectTokens erases the records of tokens that ended a day ago or more.
-func (a *API) CollectTokens(ctx context.Context) error {
-	docs, _, err := a.Store.List(ctx, store.Query{Kind: service.KindToken})
-	if err != nil {
-		return err
-	}
-	w := store.Apply{ID: a.NewID()}
-	for _, d := range docs {
-		var rec identity.TokenRecord
-		if json.Unmarshal(d.Body, &rec) == nil && a.Now().After(rec.ExpiresAt.Add(24*time.Hour)) && len(w.Writes) < collectAtOnce {
-			w.Writes = append(w.Writes, store.Write{Key: d.Key, Expect: d.Version, Delete: true})
-		}
-	}
-	if len(w.Writes) == 0 {
-		return nil
-	}
-	return a.apply(ctx, w)
+	token, expires, err := a.enrollment.CreateToken(ctx, identity.Role(m.GetRole()), m.GetName(), m.GetTtl().AsDuration())
+	return respond(&fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestamp(expires)}, err)
 }
 
 // ListGateways returns the known gateways and those that were heard, by name.
-func (a *API) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.ListGatewaysRequest]) (*connect.Response[fairleadv1.ListGatewaysResponse], error) {
-	known, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
+func (a *adminAPI) ListGateways(ctx context.Context, _ *connect.Request[fairleadv1.ListGatewaysRequest]) (*connect.Response[fairleadv1.ListGatewaysResponse], error) {
+	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}
 	heard := map[string]routing.GatewayState{} // :: gateway name → as last heard
-	for _, s := range a.Gateways.States() {
+	for _, s := range a.gateways.States() {
 		heard[s.Name] = s
 	}
-	subscribers := a.subscribers(identity.Gateway)
+	subscribers := subscribers(a.views, identity.Gateway)
 	out := &fairleadv1.ListGatewaysResponse{}
 	for _, g := range known {
 		s, ok := heard[g.Name]
@@ -119,9 +76,9 @@ func gatewayTo(s routing.GatewayState) *fairleadv1.GatewayStatus {
 }
 
 // RetireGateway ends the membership of a gateway and revokes its identity.
-func (a *API) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1.RetireGatewayRequest]) (*connect.Response[fairleadv1.RetireGatewayResponse], error) {
+func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1.RetireGatewayRequest]) (*connect.Response[fairleadv1.RetireGatewayResponse], error) {
 	name := req.Msg.GetName()
-	known, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
+	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
 	if err != nil {
 		return nil, err
 	}
@@ -132,8 +89,8 @@ func (a *API) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1
 	if err := isKnown("gateway", name, names); err != nil {
 		return nil, err
 	}
-	retire := func(w ...store.Write) error { return a.Leader.RetireGateway(ctx, name, w...) }
-	if err := a.revoke(ctx, identity.Gateway, name, "retired", retire); err != nil {
+	retire := func(w ...store.Write) error { return a.leader.RetireGateway(ctx, name, w...) }
+	if err := a.enrollment.RevokeWith(ctx, identity.Gateway, name, "retired", retire); err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.RetireGatewayResponse{}), nil
@@ -152,21 +109,163 @@ func isKnown(role, name string, names []string) error {
 }
 
 // GetInfo says who leads and what is guaranteed.
-func (a *API) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoRequest]) (*connect.Response[fairleadv1.GetInfoResponse], error) {
-	g := a.Store.Guarantee()
+func (a *adminAPI) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoRequest]) (*connect.Response[fairleadv1.GetInfoResponse], error) {
+	g := a.store.Guarantee()
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
-		Version: a.Version, Incarnation: a.Store.Incarnation(), Epoch: a.Leader.Epoch().String(), Leading: a.Leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alarms: slices.Concat(a.Leader.Alarms(""), a.revocationAlerts()), GatewayUrl: a.gatewayURL(),
+		Version: a.version, Incarnation: a.store.Incarnation(), Epoch: a.leader.Epoch().String(), Leading: a.leader.Leading(),
+		Store: g.Engine, Guarantee: g.Description, Alarms: slices.Concat(a.leader.Alarms(""), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
 	}), nil
 }
 
 // gatewayURL is the address of a gateway by number, which works where
 // NAME.localhost does not resolve; empty where none is known.
-func (a *API) gatewayURL() string {
-	for _, g := range a.Gateways.States() {
+func (a *adminAPI) gatewayURL() string {
+	for _, g := range a.gateways.States() {
 		if g.Public != "" {
 			return "http://" + dialable(g.Public) + "/"
 		}
 	}
 	return ""
+}
+
+// dialable turns an address that listens everywhere into one that can be dialled here.
+func dialable(address string) string {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return address
+	}
+	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// subscribers of a role: :: name → what it holds of views.
+func subscribers(views Views, role identity.Role) map[string]routing.Subscriber {
+	out := map[string]routing.Subscriber{}
+	for _, s := range views.Subscribers() {
+		if s.Role == string(role) {
+			out[s.Name] = s
+		}
+	}
+	return out
+}
+
+// knownHost refuses a name that no host has.
+func (a *adminAPI) knownHost(ctx context.Context, name string) error {
+	known, err := a.state.ActiveHosts(ctx)
+	if err != nil {
+		return err
+	}
+	names := make([]string, 0, len(known))
+	for _, h := range known {
+		names = append(names, h.Name)
+	}
+	return isKnown("host", name, names)
+}
+
+// RetireHost ends the membership of a host and revokes its identity.
+func (a *adminAPI) RetireHost(ctx context.Context, req *connect.Request[fairleadv1.RetireHostRequest]) (*connect.Response[fairleadv1.RetireHostResponse], error) {
+	name := req.Msg.GetName()
+	if err := a.knownHost(ctx, name); err != nil {
+		return nil, err
+	}
+	retire := func(w ...store.Write) error { return a.leader.RetireHost(ctx, name, w...) }
+	if err := a.enrollment.RevokeWith(ctx, identity.Host, name, "retired", retire); err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&fairleadv1.RetireHostResponse{}), nil
+}
+
+// DrainHost has what a host runs served elsewhere, and says what becomes of it.
+func (a *adminAPI) DrainHost(ctx context.Context, req *connect.Request[fairleadv1.DrainHostRequest]) (*connect.Response[fairleadv1.DrainHostResponse], error) {
+	name := req.Msg.GetName()
+	if err := a.knownHost(ctx, name); err != nil {
+		return nil, err
+	}
+	if err := a.leader.DrainHost(ctx, name, true); err != nil {
+		return nil, err
+	}
+	w, err := a.state.World(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&fairleadv1.DrainHostResponse{Detail: w.DrainText(name)}), nil
+}
+
+// UndrainHost lets instances be placed on a host again; nothing is moved back.
+func (a *adminAPI) UndrainHost(ctx context.Context, req *connect.Request[fairleadv1.UndrainHostRequest]) (*connect.Response[fairleadv1.UndrainHostResponse], error) {
+	name := req.Msg.GetName()
+	if err := a.knownHost(ctx, name); err != nil {
+		return nil, err
+	}
+	if err := a.leader.DrainHost(ctx, name, false); err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&fairleadv1.UndrainHostResponse{}), nil
+}
+
+// ListHosts returns the known hosts by name.
+func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.ListHostsRequest]) (*connect.Response[fairleadv1.ListHostsResponse], error) {
+	known, err := a.state.ActiveHosts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w, err := a.state.World(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.ListHostsResponse{}
+	for _, h := range known {
+		out.Hosts = append(out.Hosts, hostTo(h, w))
+	}
+	catalogs, err := records.List[service.Catalog](ctx, a.store, service.KindCatalog, "")
+	if err != nil {
+		return nil, err
+	}
+	revisions, err := records.List[service.Revision](ctx, a.store, service.KindRevision, "")
+	if err != nil {
+		return nil, err
+	}
+	of := make(map[string]service.Catalog, len(catalogs)) // :: service name → catalog
+	for _, c := range catalogs {
+		of[c.Service] = c
+	}
+	out.Notes = gathered(revisions, of, w)
+	return connect.NewResponse(out), nil
+}
+
+// gathered says which serving revisions are not spread as they could be.
+func gathered(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) []string {
+	var out []string
+	for _, r := range revisions {
+		if text := r.GatheredText(w); text != "" && catalogs[r.Service].Referenced(r.Name) {
+			out = append(out, text)
+		}
+	}
+	return out
+}
+
+func hostTo(h workload.Host, w *service.World) *fairleadv1.HostStatus {
+	s := w.Hosts[h.Name]
+	out := &fairleadv1.HostStatus{
+		Name: h.Name, Zone: h.Zone, Connected: s.Connected, Silent: durationpb.New(s.Silent),
+		Detail: w.DrainText(h.Name), FreeBytes: s.Free, Refuses: s.Refuses,
+	}
+	for _, i := range s.Instances {
+		if i.State != workload.InstanceExited {
+			out.Instances++
+		}
+	}
+	switch {
+	case w.Revoked[h.Name]:
+		out.State, out.Detail = "revoked", service.RevokedHostAdvice(h.Name)
+	case s.Left:
+		out.State, out.Detail = "left", ""
+	case s.Leaving:
+		out.State = "leaving"
+	case h.Draining:
+		out.State = "draining"
+	}
+	return out
 }

@@ -34,7 +34,7 @@ func (w *world) join(k *identity.Keystore, token, name string) error {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	resp, err := w.api.Join(w.ctx, &fairleadv1.JoinRequest{Token: token, Name: name, CsrPem: csr})
+	resp, err := w.api.identity.Join(w.ctx, &fairleadv1.JoinRequest{Token: token, Name: name, CsrPem: csr})
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func TestATokenLetsOneRoleJoinOnce(t *testing.T) {
 func TestAnIdentityRenewsItselfAndNobodyElse(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		k := w.keystore()
-		token, err := w.api.Mint(w.ctx, identity.Host, "h1")
+		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "h1", 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -92,7 +92,7 @@ func TestAnIdentityRenewsItselfAndNobodyElse(t *testing.T) {
 			t.Error(err)
 		}
 		for name, ctx := range map[string]context.Context{"nobody": w.ctx, "a local operator": identity.ContextWithPeer(w.ctx, identity.LocalOperator("ann"))} {
-			if _, err := w.api.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Unauthenticated) {
+			if _, err := w.api.identity.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Unauthenticated) {
 				t.Errorf("%s got %v", name, err)
 			}
 		}
@@ -113,16 +113,16 @@ func TestTokensAreForHostsAndGatewaysAndEnd(t *testing.T) {
 				t.Errorf("%v: got %v", m, err)
 			}
 		}
-		tok, err := w.api.Mint(w.ctx, identity.Host, "h1")
+		tok, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "h1", 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		later := time.Now().Add(25*time.Hour + identity.DefaultTokenTTL)
-		w.api.Now = func() time.Time { return later }
+		w.api.Enrollment.Now = func() time.Time { return later }
 		if err := w.join(w.keystore(), tok, ""); !errors.Is(err, errcode.Unauthenticated) {
 			t.Errorf("an old token got %v", err)
 		}
-		if err := w.api.CollectTokens(w.ctx); err != nil {
+		if err := w.api.Enrollment.CollectTokens(w.ctx); err != nil {
 			t.Fatal(err)
 		}
 		if docs, _, err := w.st.List(w.ctx, store.Query{Kind: service.KindToken}); err != nil || len(docs) != 0 {

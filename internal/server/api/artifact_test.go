@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -45,7 +46,7 @@ func (w *world) has(digest string) bool {
 func TestAnUploadOfWhatIsStoredAlreadyIsTakenToItsEnd(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		body := bytes.Repeat([]byte("artifact"), 2<<20) // more than waits in sockets
-		w.api.MaxArtifact = int64(len(body))
+		w.api.Artifacts.MaxSize = int64(len(body))
 		h := &fairleadv1.ArtifactHeader{Digest: digestOf(body), Size: int64(len(body))}
 		for range 3 {
 			s := w.services.UploadArtifact(w.ctx)
@@ -90,7 +91,7 @@ func TestAnArtifactIsStoredWholeOrNotAtAll(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if !w.has(digest) || !bytes.Equal(w.bucket.held[ArtifactName(digest)].body, body) {
+		if !w.has(digest) || !bytes.Equal(w.bucket.held[artifact.BlobName(digest)].body, body) {
 			t.Error("it is not stored as it was sent")
 		}
 		w.must(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: digest}})
@@ -110,15 +111,15 @@ func TestArtifactsThatNothingNamesAreCollectedAfterAGrace(t *testing.T) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: digests[0]}})
 		w.put(service.KindRevision, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", Template: service.Template{Artifact: digests[1]}})
 
-		if c, err := w.api.CollectArtifacts(w.ctx, time.Hour); c.Deleted != 0 || err != nil {
+		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c.Deleted != 0 || err != nil {
 			t.Errorf("within the grace %+v, %v", c, err)
 		}
 		later := time.Now().Add(2 * time.Hour)
-		w.api.Now = func() time.Time { return later }
+		w.api.Artifacts.Now = func() time.Time { return later }
 		if !w.has(digests[2]) { // asked for just now: somebody is about to name it
 			t.Fatal("it is gone")
 		}
-		if c, err := w.api.CollectArtifacts(w.ctx, time.Hour); c != (Collection{Deleted: 1, Freed: 10, Stored: 30}) || err != nil {
+		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.Collection{Deleted: 1, Freed: 10, Stored: 30}) || err != nil {
 			t.Errorf("%+v, %v", c, err)
 		}
 		for i, want := range []bool{true, true, true, false} {
@@ -136,8 +137,8 @@ func TestNothingIsCollectedWhileADocumentCannotBeRead(t *testing.T) {
 		}
 		w.put(service.KindDesired, "broken", []string{"no object"})
 		later := time.Now().Add(2 * time.Hour)
-		w.api.Now = func() time.Time { return later }
-		if c, err := w.api.CollectArtifacts(w.ctx, time.Hour); c.Deleted != 0 || err == nil {
+		w.api.Artifacts.Now = func() time.Time { return later }
+		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c.Deleted != 0 || err == nil {
 			t.Errorf("%+v, %v", c, err)
 		}
 	})
@@ -155,24 +156,24 @@ func TestArtifactsBeyondTheirBoundAreCollectedOldestFirstAndNeverOneThatARevisio
 		}
 		// The oldest is named by a revision, and kept whatever room it takes.
 		w.put(service.KindRevision, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: service.Template{Artifact: digests[0]}})
-		w.api.MaxArtifacts = 25
-		collect := func(after time.Duration, want Collection) {
+		w.api.Artifacts.MaxTotal = 25
+		collect := func(after time.Duration, want artifact.Collection) {
 			t.Helper()
 			now := time.Now().Add(after)
-			w.api.Now = func() time.Time { return now }
-			if c, err := w.api.CollectArtifacts(w.ctx, time.Hour); c != want || err != nil {
+			w.api.Artifacts.Now = func() time.Time { return now }
+			if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != want || err != nil {
 				t.Errorf("%+v, %v; want %+v", c, err, want)
 			}
 		}
-		collect(10*time.Second, Collection{Stored: 50}) // a deploy may be about to name them
-		collect(2*time.Minute, Collection{Deleted: 3, Freed: 30, Early: 3, Stored: 20})
+		collect(10*time.Second, artifact.Collection{Stored: 50}) // a deploy may be about to name them
+		collect(2*time.Minute, artifact.Collection{Deleted: 3, Freed: 30, Early: 3, Stored: 20})
 		for i, want := range []bool{true, false, false, false, true} {
 			if got := w.has(digests[i]); got != want {
 				t.Errorf("artifact %d is there: %v", i, got)
 			}
 		}
-		w.api.MaxArtifacts = 5
-		collect(5*time.Minute, Collection{Deleted: 1, Freed: 10, Early: 1, Stored: 10})
-		collect(8*time.Minute, Collection{Stored: 10})
+		w.api.Artifacts.MaxTotal = 5
+		collect(5*time.Minute, artifact.Collection{Deleted: 1, Freed: 10, Early: 1, Stored: 10})
+		collect(8*time.Minute, artifact.Collection{Stored: 10})
 	})
 }

@@ -1,8 +1,12 @@
 package api
 
 import (
+	"encoding/json"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -83,4 +87,49 @@ func timestamp(t time.Time) *timestamppb.Timestamp {
 		return nil
 	}
 	return timestamppb.New(t)
+}
+
+// fromMessage copies the populated fields of m to a record that has the same JSON form.
+func fromMessage(m proto.Message, record any) error {
+	text, err := protojson.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, record)
+}
+
+// toMessage is the inverse of fromMessage.
+func toMessage(record any, m proto.Message) error {
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	return protojson.Unmarshal(text, m)
+}
+
+// respond returns m, or err if it is not nil.
+func respond[T any](m *T, err error) (*connect.Response[T], error) {
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(m), nil
+}
+
+// viewHolders of a service, and the version that is published.
+func viewHolders(views Views, name string) (published string, out []*fairleadv1.ViewHolder) {
+	for _, h := range views.Holders(name) {
+		out = append(out, &fairleadv1.ViewHolder{
+			Subscriber: h.Role + "/" + h.Name, Version: h.Version.String(), Current: h.Current, Connected: h.Connected, Objection: h.Objection,
+			Refused: duration(h.Refused),
+		})
+	}
+	return views.Published(name).String(), out
+}
+
+// stops of a service that wait for callers, in words.
+func stops(leader Leader, name string) (out []string) {
+	for _, w := range leader.Stops(name) {
+		out = append(out, w.Text())
+	}
+	return out
 }

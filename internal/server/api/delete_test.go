@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 func (w *world) delete(name string) (int32, error) {
@@ -41,7 +42,7 @@ func TestAServiceThatOnlyAGatewayRemembersIsGivenATombstone(t *testing.T) {
 		if err != nil || generation != 1 {
 			t.Fatalf("generation %d, %v", generation, err)
 		}
-		d, _, found, err := get[service.Desired](w.ctx, w.st, service.KindDesired, "lost")
+		d, _, found, err := records.Get[service.Desired](w.ctx, w.st, service.KindDesired, "lost")
 		if err != nil || !found || !d.Deleted || d.Generation != 1 || d.By != "ann" {
 			t.Errorf("%+v, %v", d, err)
 		}
@@ -115,7 +116,7 @@ func TestARevisionThatNothingRefersToIsForgotten(t *testing.T) {
 		if err := w.deleteRevision("hello-00001"); err != nil {
 			t.Fatal(err)
 		}
-		all, err := w.api.revisions(w.ctx, "hello")
+		all, err := w.api.services.state.Revisions(w.ctx, "hello")
 		if err != nil || len(all) != 1 || !strings.Contains(w.history(), "the record of hello-00001 deleted by ann") {
 			t.Errorf("%d revisions, %v; history\n%s", len(all), err, w.history())
 		}

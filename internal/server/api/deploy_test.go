@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 func TestADeployWritesTheNextGenerationBoundToTheOneThatWasRead(t *testing.T) {
@@ -117,7 +118,7 @@ func TestAHostNameOfAServiceThatIsGoneIsFree(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.put(service.KindHostName, "shop.example.com", service.HostClaim{Service: "gone"})
 		w.must(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
-		claim, _, found, err := get[service.HostClaim](w.ctx, w.st, service.KindHostName, "shop.example.com")
+		claim, _, found, err := records.Get[service.HostClaim](w.ctx, w.st, service.KindHostName, "shop.example.com")
 		if err != nil || !found || claim.Service != "hello" {
 			t.Errorf("claim %v, %v, %v", claim, found, err)
 		}
@@ -166,7 +167,7 @@ func TestADeployOfADeletedServiceIsANewGenerationOfTheSameDocument(t *testing.T)
 		if r := w.must(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 3 {
 			t.Errorf("got %v", r)
 		}
-		d, _, err := w.api.desired(w.ctx, "hello")
+		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
 		if err != nil || d.Deleted || d.Instances != 1 {
 			t.Errorf("got %+v, %v", d, err)
 		}
@@ -211,7 +212,7 @@ func TestScaleAndRestartAreNewGenerations(t *testing.T) {
 		if _, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: -4})); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
 			t.Errorf("got %v", err)
 		}
-		d, _, err := w.api.desired(w.ctx, "hello")
+		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
 		if err != nil || d.Round != 4 || d.Instances != 4 {
 			t.Errorf("got %+v, %v", d, err)
 		}

@@ -12,123 +12,53 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Discovery tells what is believed of instances; *discovery.Plane is one.
-type Discovery interface {
-	// Standings are a service's instances; false says that nothing is known yet.
-	Standings(service string) ([]engine.Standing, bool)
-	// Misfits of a service's capability profile: what is found, and what to do.
-	Misfits(service string) []engine.Misfit
-	// Probers are those who look at instances, and how many instances nobody
-	// looks at; false says that nothing is known yet.
-	Probers() (all []engine.ProberState, unlooked int, observing bool)
-	// Guards of a service that have tripped.
-	Guards(service string) []engine.GuardState
-	// Decide takes a person's decision about a guard that waits for one, of one
-	// group and zone or of all, and says what was decided.
-	Decide(ctx context.Context, service string, d engine.GuardDecision) ([]engine.GuardState, error)
-}
-
-// Views tells who picks by which view.
-type Views interface {
-	// Published is the version of a service's newest view; zero is none.
-	Published(service string) view.Version
-	// Newest is a service's newest view, and since when it is; nil is none.
-	Newest(service string) (v *view.Service, age time.Duration)
-	Holders(service string) []routing.ViewHolder
-	Subscribers() []routing.Subscriber
-	// MayPick are the callers who may still pick an instance.
-	MayPick(service string, instances []string) routing.Pickers
-	// Holding says who holds a service's view, relays' subscribers included.
-	Holding(ctx context.Context, service string, most int) routing.Holding
-	// Refused are how many callers its policy refuses that may still pick by the view
-	// that they held before.
-	Refused(service string) int
-	// Propagation says how soon its versions were acknowledged; false: none are
-	// published here.
-	Propagation(service string) (slo.Report, bool)
-	// Sheds says for how long what takes no traffic from trouble waits, where
-	// that is longer than it should, and why.
-	Sheds() (window time.Duration, why string)
-}
-
-// viewHolders of a service, and the version that is published.
-func (a *API) viewHolders(name string) (published string, out []*fairleadv1.ViewHolder) {
-	if a.Views == nil {
-		return "", nil
-	}
-	for _, h := range a.Views.Holders(name) {
-		out = append(out, &fairleadv1.ViewHolder{
-			Subscriber: h.Role + "/" + h.Name, Version: h.Version.String(), Current: h.Current, Connected: h.Connected, Objection: h.Objection,
-			Refused: span(h.Refused),
-		})
-	}
-	return a.Views.Published(name).String(), out
-}
-
-// subscribers of a role: :: name → what it holds of views.
-func (a *API) subscribers(role identity.Role) map[string]routing.Subscriber {
-	out := map[string]routing.Subscriber{}
-	if a.Views == nil {
-		return out
-	}
-	for _, s := range a.Views.Subscribers() {
-		if s.Role == string(role) {
-			out[s.Name] = s
-		}
-	}
-	return out
+// discoveryAPI implements DiscoveryAPIService.
+type discoveryAPI struct {
+	store     store.Store
+	state     *state.Reader
+	gateways  state.Gateways
+	leader    Leader
+	discovery Discovery
+	views     Views
+	health    *healthReader
+	settings  *settings.Store
+	bucket    bucket.Bucket
+	runtime   Runtime
+	drills    Drills
 }
 
 // ListInstances says what is believed of each instance.
-func (a *API) ListInstances(ctx context.Context, req *connect.Request[fairleadv1.ListInstancesRequest]) (*connect.Response[fairleadv1.ListInstancesResponse], error) {
+func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[fairleadv1.ListInstancesRequest]) (*connect.Response[fairleadv1.ListInstancesResponse], error) {
 	name := req.Msg.GetService()
-	if err := a.known(ctx, name); err != nil {
+	if err := a.health.known(ctx, name); err != nil {
 		return nil, err
 	}
-	all, observing := a.standings(name)
-	snapshot, w, err := a.snapshot(ctx, name)
+	all, observing := a.health.standings(name)
+	snapshot, w, err := a.state.Snapshot(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.ListInstancesResponse{
-		Service: name, Observing: observing, Health: healthTo(a.snapshotHealth(snapshot, w)),
+		Service: name, Observing: observing, Health: healthTo(a.health.snapshotHealth(snapshot, w)),
 	}
 	for _, s := range all {
 		out.Instances = append(out.Instances, standingTo(s, w))
 	}
-	out.Guards = a.guards(name)
+	out.Guards = guardsTo(a.discovery.Guards(name))
 	return connect.NewResponse(out), nil
-}
-
-func (a *API) standings(name string) ([]engine.Standing, bool) {
-	if a.Discovery == nil {
-		return nil, false
-	}
-	all, observing := a.Discovery.Standings(name)
-	slices.SortFunc(all, func(x, y engine.Standing) int {
-		return cmp.Or(cmp.Compare(x.Revision, y.Revision), cmp.Compare(x.Slot, y.Slot), cmp.Compare(x.ID, y.ID))
-	})
-	return all, observing
-}
-
-// eligibility of each instance of a service, as status shows it: :: instance → verdict.
-func (a *API) eligibility(name string) map[string]string {
-	out := map[string]string{}
-	all, _ := a.standings(name)
-	for _, s := range all {
-		out[s.ID] = string(s.Verdict)
-	}
-	return out
 }
 
 func standingTo(s engine.Standing, w *service.World) *fairleadv1.InstanceStanding {
@@ -153,12 +83,12 @@ func confidenceTo(s engine.Standing) *fairleadv1.Confidence {
 }
 
 // ExplainInstance says why an instance's verdict is what it is.
-func (a *API) ExplainInstance(ctx context.Context, req *connect.Request[fairleadv1.ExplainInstanceRequest]) (*connect.Response[fairleadv1.ExplainInstanceResponse], error) {
+func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request[fairleadv1.ExplainInstanceRequest]) (*connect.Response[fairleadv1.ExplainInstanceResponse], error) {
 	name, id := req.Msg.GetService(), req.Msg.GetInstance()
-	if err := a.known(ctx, name); err != nil {
+	if err := a.health.known(ctx, name); err != nil {
 		return nil, err
 	}
-	all, observing := a.standings(name)
+	all, observing := a.health.standings(name)
 	if !observing {
 		return nil, errcode.New(errcode.Unavailable, "ask again in a few seconds", "nothing is known of instances yet: this control has only just begun to observe")
 	}
@@ -167,7 +97,7 @@ func (a *API) ExplainInstance(ctx context.Context, req *connect.Request[fairlead
 		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists them; `fairlead health history "+name+" --instance "+id+"` tells of one that is gone",
 			"service %s has no instance %q", name, id)
 	}
-	w, err := a.currentWorld(ctx)
+	w, err := a.state.World(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -176,14 +106,14 @@ func (a *API) ExplainInstance(ctx context.Context, req *connect.Request[fairlead
 		Service: name, Instance: standingTo(s, w), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
 		RequestStats: requestStatsTo(s.Stats),
 	}
-	out.View, out.ViewHolders = a.viewHolders(name)
-	out.Guards = a.guards(name)
+	out.View, out.ViewHolders = viewHolders(a.views, name)
+	out.Guards = guardsTo(a.discovery.Guards(name))
 	return connect.NewResponse(out), nil
 }
 
 // ListTransitions is the history of verdicts and of what governs them, oldest
 // first.
-func (a *API) ListTransitions(ctx context.Context, req *connect.Request[fairleadv1.ListTransitionsRequest]) (*connect.Response[fairleadv1.ListTransitionsResponse], error) {
+func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request[fairleadv1.ListTransitionsRequest]) (*connect.Response[fairleadv1.ListTransitionsResponse], error) {
 	name, instance := req.Msg.GetService(), req.Msg.GetInstance()
 	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
 	other := func(r engine.Record) bool { return instance != "" && r.Instance != instance }
@@ -199,8 +129,13 @@ func (a *API) ListTransitions(ctx context.Context, req *connect.Request[fairlead
 		out.Transitions = append(out.Transitions, transitionTo(r))
 	}
 	if instance == "" {
-		if out.Policies, err = a.policies(ctx, name, limit); err != nil {
+		changes, err := a.settings.Changes(ctx, name, limit)
+		if err != nil {
 			return nil, err
+		}
+		for _, c := range changes {
+			out.Policies = append(out.Policies,
+				&fairleadv1.PolicyChange{At: timestamp(c.At), By: c.By, What: c.What, Changes: c.Changes})
 		}
 	}
 	return connect.NewResponse(out), nil
@@ -216,4 +151,131 @@ func requestStatsTo(s outcome.Stats) *fairleadv1.RequestStats {
 		m.P50, m.P99 = durationpb.New(s.Latency.Quantile(0.5)), durationpb.New(s.Latency.Quantile(0.99))
 	}
 	return m
+}
+
+// DecideGuard takes a person's decision about trips that wait for one.
+func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.DecideGuardRequest]) (*connect.Response[fairleadv1.DecideGuardResponse], error) {
+	m := req.Msg
+	if err := a.health.known(ctx, m.GetService()); err != nil {
+		return nil, err
+	}
+	d := engine.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: assemble.Declined, By: principal(ctx)}
+	if m.GetAccept() {
+		d.Decision = assemble.Accepted
+	}
+	all, err := a.discovery.Decide(ctx, m.GetService(), d)
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&fairleadv1.DecideGuardResponse{Decided: guardsTo(all)}), nil
+}
+
+func guardsTo(all []engine.GuardState) (out []*fairleadv1.GuardState) {
+	for _, g := range all {
+		out = append(out, &fairleadv1.GuardState{
+			Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), In: int32(g.In), Served: int32(g.Served),
+			Decision: string(g.Decision), By: g.By, Since: timestamp(g.Since),
+		})
+	}
+	return out
+}
+
+// ListProbers says who looks at instances.
+func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.ListProbersRequest]) (*connect.Response[fairleadv1.ListProbersResponse], error) {
+	out := &fairleadv1.ListProbersResponse{}
+	all, unlooked, observing := a.discovery.Probers()
+	out.Observing, out.Unwatched = observing, int32(unlooked)
+	for _, p := range all {
+		m := &fairleadv1.ProberStatus{
+			Name: p.Name, Zone: p.Zone, Connected: p.Connected, Silent: durationpb.New(p.Silent), Targets: int32(p.Targets), Borrowed: int32(p.Borrowed),
+			Assignment: p.Assignment, Gone: p.Gone, Suspect: !p.Suspect.IsZero(), SuspectSince: timestamp(p.Suspect), Why: p.Why,
+		}
+		if !p.Looked.IsZero() {
+			m.Looked = durationpb.New(max(time.Since(p.Looked), 0))
+		}
+		out.Probers = append(out.Probers, m)
+	}
+	return connect.NewResponse(out), nil
+}
+
+// flapsFor is how far back flaps are looked for, at least.
+const flapsFor = 24 * time.Hour
+
+// DiffRuntime compares authorities and registry.
+func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
+	out := &fairleadv1.DiffRuntimeResponse{}
+	sources, differences, observing := a.runtime.Runtime()
+	out.Observing = observing
+	for _, s := range sources {
+		m := &fairleadv1.RuntimeSource{
+			Source: string(s.Source), Name: s.Name, Listed: int32(s.Listed), Registered: int32(s.Registered), Answers: s.Answers(),
+		}
+		if s.Heard {
+			m.Lag = durationpb.New(s.Lag)
+		}
+		out.Sources = append(out.Sources, m)
+	}
+	for _, d := range differences {
+		out.Differences = append(out.Differences, &fairleadv1.RuntimeDifference{
+			Source: string(d.Source), Name: d.Name, Service: d.Service, Instance: d.Instance, What: d.What, Authority: d.Authority, Registry: d.Registry,
+		})
+	}
+	return connect.NewResponse(out), nil
+}
+
+// ListFlaps says who was quarantined and what earned it.
+func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
+	name := req.Msg.GetService()
+	day := time.Now().Add(-flapsFor)
+	all, _, err := a.transitions(ctx, name, func(all []engine.Record) bool {
+		return len(all) == 0 || slices.MinFunc(all, func(x, y engine.Record) int { return x.At.Compare(y.At) }).At.After(day)
+	})
+	if err != nil {
+		return nil, err
+	}
+	standings, observing := a.health.standings(name)
+	out := &fairleadv1.ListFlapsResponse{Service: name, Observing: observing}
+	until := map[string]int64{} // :: instance → tick at which its quarantine ends
+	for _, s := range standings {
+		out.Changes += int32(s.Flaps)
+		until[s.ID] = s.Until
+	}
+	for _, q := range engine.Quarantines(all) {
+		m := &fairleadv1.Quarantine{
+			Instance: q.Instance, At: timestamp(q.At), Length: durationpb.New(time.Duration(q.Seconds) * time.Second),
+			InForce: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
+		}
+		for _, r := range q.EarnedBy {
+			m.EarnedBy = append(m.EarnedBy, transitionTo(r))
+		}
+		out.Quarantines = append(out.Quarantines, m)
+	}
+	return connect.NewResponse(out), nil
+}
+
+// transitions of a service, in their order: those of the store, and sealed ones
+// while more says so; of a service that is not known that is said. What is
+// missing says why not all of them could be read.
+func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([]engine.Record) bool) (all []engine.Record, missing string, err error) {
+	all, err = records.List[engine.Record](ctx, a.store, engine.KindTransition, name+".")
+	if err != nil {
+		return nil, "", err
+	}
+	all, err = engine.NewArchive(a.bucket).Transitions(ctx, name, all, more)
+	if err != nil {
+		missing = err.Error()
+	}
+	if len(all) == 0 {
+		if err := a.health.known(ctx, name); err != nil {
+			return nil, "", err
+		}
+	}
+	return all, missing, nil
+}
+
+func transitionTo(r engine.Record) *fairleadv1.Transition {
+	return &fairleadv1.Transition{
+		At: timestamp(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
+		Weight: float64(r.Weight) / 1000, Why: r.Why, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,
+	}
 }

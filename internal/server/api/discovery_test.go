@@ -75,7 +75,7 @@ func standingOf(id string, v view.Verdict, rule eligibility.Rule, served int) en
 
 // seeing has the API tell what b says.
 func (w *world) seeing(b *believed) fairleadv1connect.DiscoveryAPIServiceClient {
-	w.api.Discovery, w.api.Runtime = b, b
+	w.configure(func(c *Config) { c.Discovery, c.Runtime = b, b })
 	w.must(&fairleadv1.DeployRequest{Service: "hello"})
 	return fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 }
@@ -198,7 +198,7 @@ func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
 				t.Errorf("told is %v", d)
 			}
 		}
-		w.api.Discovery = nil
+		w.configure(func(c *Config) { c.Discovery = notObserving{&believed{}} })
 		_, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Accept: true}))
 		if errcode.CodeOf(errcode.FromConnect(err)) != errcode.Unavailable {
 			t.Errorf("where nothing is observed: %v", err)
@@ -251,7 +251,7 @@ func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T)
 		if d := r.Msg.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetWhat() != "missing" || d[0].GetRegistry() != "registered" {
 			t.Errorf("differences are %v", d)
 		}
-		w.api.Runtime = nil
+		w.configure(func(c *Config) { c.Runtime = notObserving{&believed{}} })
 		if r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{})); err != nil || r.Msg.GetObserving() {
 			t.Errorf("where nothing is observed: %v, %v", r, err)
 		}

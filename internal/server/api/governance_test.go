@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryNamesTheChange(t *testing.T) {
@@ -42,7 +43,7 @@ func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryName
 				t.Fatal(err)
 			}
 		}
-		p, _, declared, err := get[policy.Policy](w.ctx, w.st, engine.KindGovernance, "hello")
+		p, _, declared, err := records.Get[policy.Policy](w.ctx, w.st, engine.KindGovernance, "hello")
 		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
 			t.Errorf("the record is %+v, %v", p, err)
 		}

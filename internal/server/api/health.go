@@ -1,23 +1,32 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+// healthReader joins deployment state with discovery's verdicts.
+type healthReader struct {
+	state     *state.Reader
+	leader    Leader
+	discovery Discovery
+}
+
 // deployedHealth returns the health of a service that runs on hosts.
-func (a *API) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, w *service.World) service.Health {
-	if !a.Leader.Leading() {
+func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, w *service.World) service.Health {
+	if !hr.leader.Leading() {
 		return service.Health{}
 	}
-	all, _ := a.standings(c.Service)
+	all, _ := hr.standings(c.Service)
 	verdicts := make(map[string]service.InstanceHealth, len(all))
 	for _, s := range all {
 		verdicts[s.ID] = instanceHealth(s)
@@ -28,8 +37,8 @@ func (a *API) deployedHealth(c service.Catalog, routes service.Routes, revisions
 }
 
 // registeredHealth returns the health of a leased or external service.
-func (a *API) registeredHealth(name string) service.Health {
-	all, observing := a.standings(name)
+func (hr *healthReader) registeredHealth(name string) service.Health {
+	all, observing := hr.standings(name)
 	h := service.Health{Observed: observing}
 	for _, s := range all {
 		if !s.Gone && !s.Terminating {
@@ -40,15 +49,15 @@ func (a *API) registeredHealth(name string) service.Health {
 }
 
 // snapshotHealth returns the health of a service of any source.
-func (a *API) snapshotHealth(s *service.Snapshot, w *service.World) service.Health {
+func (hr *healthReader) snapshotHealth(s *service.Snapshot, w *service.World) service.Health {
 	if s.Empty() {
-		return a.registeredHealth(s.Service)
+		return hr.registeredHealth(s.Service)
 	}
 	revisions := make([]service.Revision, len(s.Revisions))
 	for i, r := range s.Revisions {
 		revisions[i] = r.Value
 	}
-	return a.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, w)
+	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, w)
 }
 
 func instanceHealth(s engine.Standing) service.InstanceHealth {
@@ -59,19 +68,6 @@ func instanceHealth(s engine.Standing) service.InstanceHealth {
 		return service.InstancePending
 	}
 	return service.InstanceHealthy
-}
-
-// currentWorld returns the stored hosts and gateways with their latest reports.
-func (a *API) currentWorld(ctx context.Context) (*service.World, error) {
-	gateways, _, err := list[service.Gateway](ctx, a.Store, service.KindGateway, nil)
-	if err != nil {
-		return nil, err
-	}
-	hosts, _, err := list[workload.Host](ctx, a.Store, service.KindHost, nil)
-	if err != nil {
-		return nil, err
-	}
-	return a.world(hosts, gateways, 0), nil
 }
 
 // healthAlerts derives a service's alerts from its health, so they last as long as their cause.
@@ -98,4 +94,21 @@ func healthTo(h service.Health) *fairleadv1.ServiceHealth {
 		Healthy: int32(h.Healthy), Unhealthy: int32(h.Unhealthy), Pending: int32(h.Pending),
 		Unreachable: int32(h.Unreachable), UnreachableHosts: h.UnreachableHosts,
 	}
+}
+
+// known refuses a service of which neither a document nor an instance is known.
+func (hr *healthReader) known(ctx context.Context, name string) error {
+	if all, _ := hr.standings(name); len(all) > 0 {
+		return nil
+	}
+	_, _, err := hr.state.Desired(ctx, name)
+	return err
+}
+
+func (hr *healthReader) standings(name string) ([]engine.Standing, bool) {
+	all, observing := hr.discovery.Standings(name)
+	slices.SortFunc(all, func(x, y engine.Standing) int {
+		return cmp.Or(cmp.Compare(x.Revision, y.Revision), cmp.Compare(x.Slot, y.Slot), cmp.Compare(x.ID, y.ID))
+	})
+	return all, observing
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -43,10 +44,12 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		"control restarted": {func(w *world) { w.hosts = nil }, unknown, service.ReasonHostUnreachable, 0},
 		"machine lost": {func(w *world) {
 			kill(w)
-			w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
-				standingOf("i-a", view.Ineligible, eligibility.FailingProbes, 0),
-				standingOf("i-b", view.Ineligible, eligibility.FailingProbes, 0),
-			}}
+			w.configure(func(c *Config) {
+				c.Discovery = &believed{observing: true, standings: []engine.Standing{
+					standingOf("i-a", view.Ineligible, eligibility.FailingProbes, 0),
+					standingOf("i-b", view.Ineligible, eligibility.FailingProbes, 0),
+				}}
+			})
 		}, down, service.ReasonHostUnreachable, 0},
 		"host retired": {func(w *world) {
 			kill(w)
@@ -54,8 +57,8 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, down, service.ReasonInstancesNotRunning, 0},
 		"host revoked": {func(w *world) {
 			w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
-			w.api.Refusals = &identity.Refusals{}
-			if err := w.api.Refusals.Add([]string{"host/h1"}); err != nil {
+			w.configure(func(c *Config) { c.Refusals = &identity.Refusals{} })
+			if err := w.config.Refusals.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
 			}
 		}, down, service.ReasonHostRevoked, 0},
@@ -67,9 +70,11 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			w.hosts[0].Instances[0].State = workload.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},
 		"one ineligible": {func(w *world) {
-			w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
-				standingOf("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
-			}}
+			w.configure(func(c *Config) {
+				c.Discovery = &believed{observing: true, standings: []engine.Standing{
+					standingOf("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
+				}}
+			})
 		}, degraded, service.ReasonInstancesUnhealthy, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -117,10 +122,13 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.put(engine.KindInstance, "i1", leased("i1", "hello"))
-		w.api.Discovery = &believed{observing: true, standings: []engine.Standing{
-			standingOf("i1", view.Eligible, eligibility.Serving, view.FullWeight),
-			standingOf("i2", view.Ineligible, eligibility.LeaseEnded, view.FullWeight),
-		}}
+		w.own("hello", ownership.Lease)
+		w.configure(func(c *Config) {
+			c.Discovery = &believed{observing: true, standings: []engine.Standing{
+				standingOf("i1", view.Eligible, eligibility.Serving, view.FullWeight),
+				standingOf("i2", view.Ineligible, eligibility.LeaseEnded, view.FullWeight),
+			}}
+		})
 		if h := w.summary().GetHealth(); h.GetHealthy() != 1 || h.GetUnhealthy() != 1 {
 			t.Errorf("health = %v, want one healthy and one unhealthy instance", h)
 		}

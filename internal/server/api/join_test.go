@@ -19,11 +19,11 @@ import (
 func TestAnUnboundTokenCannotTakeTheNameOfAKnownMember(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		known := store.Apply{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
-		if _, err := w.api.Store.Apply(w.ctx, known); err != nil {
+		if _, err := w.st.Apply(w.ctx, known); err != nil {
 			t.Fatal(err)
 		}
 		mint := func(name string) string {
-			token, err := w.api.Mint(w.ctx, identity.Host, name)
+			token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, name, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -48,7 +48,7 @@ func TestAnUnboundTokenCannotTakeTheNameOfAKnownMember(t *testing.T) {
 
 func TestAJoinWhoseAnswerWasLostMayBeRepeated(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		token, err := w.api.Mint(w.ctx, identity.Caller, "")
+		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Caller, "", 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +66,7 @@ func TestAJoinWhoseAnswerWasLostMayBeRepeated(t *testing.T) {
 
 func TestATokenOfAnotherRoleIsNotSpent(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		token, err := w.api.Mint(w.ctx, identity.Host, "")
+		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "", 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -75,7 +75,7 @@ func TestATokenOfAnotherRoleIsNotSpent(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = w.api.Join(w.ctx, &fairleadv1.JoinRequest{Token: token, Name: "x", Role: "gateway", CsrPem: csr})
+		_, err = w.api.identity.Join(w.ctx, &fairleadv1.JoinRequest{Token: token, Name: "x", Role: "gateway", CsrPem: csr})
 		if err == nil || !strings.Contains(err.Error(), "it is for role host") {
 			t.Errorf("as a gateway: %v", err)
 		}
@@ -108,7 +108,7 @@ func TestAHostIsGivenTheIdentityOfWhatItWasAssignedAndNothingElse(t *testing.T) 
 				t.Fatal(err)
 			}
 			peer := identity.Peer{ID: identity.ID{TrustDomain: "fairlead", Role: c.role, Name: c.name}}
-			m, err := w.api.IssueService(identity.ContextWithPeer(w.ctx, peer), &fairleadv1.IssueServiceRequest{Service: c.service, CsrPem: csr})
+			m, err := w.api.identity.IssueService(identity.ContextWithPeer(w.ctx, peer), &fairleadv1.IssueServiceRequest{Service: c.service, CsrPem: csr})
 			switch {
 			case !c.given && !errors.Is(err, errcode.Forbidden):
 				t.Errorf("%s %s for %s: %v", c.role, c.name, c.service, err)
@@ -119,11 +119,11 @@ func TestAHostIsGivenTheIdentityOfWhatItWasAssignedAndNothingElse(t *testing.T) 
 				if got.ID.String() != "spiffe://fairlead/service/"+c.service || got.HeldBy != c.name {
 					t.Errorf("%s %s for %s is given %s, held by %q", c.role, c.name, c.service, got, got.HeldBy)
 				}
-				again, err := w.api.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr})
+				again, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr})
 				if err != nil || peerOfPEM(t, again.GetCertificatePem()).HeldBy != c.name {
 					t.Errorf("renewed it is held by another: %v", err)
 				}
-				if _, err := w.api.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, HeldBy: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
+				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, HeldBy: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
 					t.Errorf("%s is renewed on a host that was not assigned it: %v", c.service, err)
 				}
 			}

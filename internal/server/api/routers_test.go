@@ -44,7 +44,7 @@ func TestTheTableOfRoutersHasGatewaysThatMayRouteOtherwise(t *testing.T) {
 			Service: "hello", Plan: plan("hello-00002"), Earlier: []service.PublishedPlan{{Sequence: 1, Plan: plan("hello-00001")}},
 		})
 		w.gateways = []routing.GatewayState{w.served("gw", 1)}
-		resp, err := w.api.ListRouters(w.ctx, connect.NewRequest(&fairleadv1.ListRoutersRequest{Service: "hello"}))
+		resp, err := w.api.discovery.ListRouters(w.ctx, connect.NewRequest(&fairleadv1.ListRoutersRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -10,10 +11,12 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // twoRevisions puts a service with two revisions on record: the second serves, and
@@ -142,15 +145,16 @@ func TestAVerbIsDecidedAnewByWhatIsRecordedMeanwhile(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.twoRevisions()
 		w.put(service.KindSaga, "hello.s2", record(2, saga.Running, step("finalize", "running", "")))
-		v := verb{name: "abort", service: "hello", bySagas: true}
 		times := 0
-		_, err := w.api.verb(w.ctx, v, func(s standing) (service.Desired, error) {
-			if times++; times == 1 {
-				w.put(service.KindSaga, "hello.s2", record(2, saga.Done))
-				w.catalog("hello-00002")
-			}
-			return service.Abort(s.desired, s.catalog, s.revisions, s.sagas)
+		w.configure(func(c *Config) {
+			c.Store = afterSagaList{w.st, func() {
+				if times++; times == 1 {
+					w.put(service.KindSaga, "hello.s2", record(2, saga.Done))
+					w.catalog("hello-00002")
+				}
+			}}
 		})
+		_, err := w.api.services.writer.Abort(w.ctx, desired.Request{Service: "hello"})
 		var input *naming.InputError
 		if times != 2 || !errors.As(err, &input) || !strings.Contains(err.Error(), "nothing to abort") {
 			t.Errorf("decided %d times: %v", times, err)
@@ -302,4 +306,17 @@ func TestADeployThatSaysItsTrafficReplacesItAndOneThatDoesNotLeavesIt(t *testing
 			t.Errorf("traffic is %s", got)
 		}
 	})
+}
+
+// afterSagaList calls a hook after each listing of sagas.
+type afterSagaList struct {
+	store.Store
+	hook func()
+}
+
+func (s afterSagaList) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+	if q.Kind == service.KindSaga {
+		defer s.hook()
+	}
+	return s.Store.List(ctx, q)
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
@@ -309,35 +308,5 @@ func TestAGenerationThatWasNeverWrittenIsNotWatched(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
-	}
-}
-
-// TestAWatcherThatFellBehindListsAgain runs over a store that keeps one commit:
-// whatever is written while the client does not read is too old.
-func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
-	w := newWorld(t, memory.Open(memory.Options{KeepCommits: 1}))
-	w.must(&fairleadv1.DeployRequest{Service: "hello"})
-	f := &follower{api: w.api, service: "hello", generation: 1, told: map[string]saga.Step{}}
-	from, err := f.snapshot(w.ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for range 3 {
-		w.put(service.KindSaga, "hello.s1", record(1, saga.Running, step("queue", "running", "")))
-	}
-	var got []*fairleadv1.WatchDeploymentResponse
-	send := func(m *fairleadv1.WatchDeploymentResponse) error {
-		got = append(got, m)
-		if m.Ended == nil {
-			w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
-			w.put(service.KindSaga, "hello.s1", record(1, saga.Done, step("queue", "done", "")))
-		}
-		return nil
-	}
-	if _, err := f.follow(w.ctx, from, send); !errors.Is(err, store.ErrTooOld) {
-		t.Fatalf("got %v", err)
-	}
-	if err := f.run(w.ctx, send); err != nil || len(got) != 2 || got[1].Ended.GetOutcome() != "done" {
-		t.Errorf("got %v, %v", got, err)
 	}
 }

@@ -3,14 +3,15 @@ package api
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,10 +22,14 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -51,7 +56,9 @@ type world struct {
 	t         *testing.T
 	ctx       context.Context
 	st        store.Store
+	config    Config
 	api       *API
+	handler   atomic.Value // http.Handler
 	url       string
 	services  fairleadv1connect.ServiceAPIServiceClient
 	admin     fairleadv1connect.AdminAPIServiceClient
@@ -74,11 +81,13 @@ func newWorld(t *testing.T, st store.Store) *world {
 		t.Fatal(err)
 	}
 	w := &world{t: t, st: st, bucket: &blobs{held: map[string]blob{}}}
-	w.api = New(Config{
+	w.config = Config{
 		Store: st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, Authority: authority,
-		NewID: func() string { return ulid.Make().String() }, Rand: rand.Reader, MaxArtifact: 1 << 20,
-	})
-	srv := httptest.NewServer(identity.LocalMiddleware("ann", w.api.Handler()))
+		MaxArtifact: 1 << 20,
+		Discovery:   &believed{}, Runtime: &believed{}, Views: noViews{},
+	}
+	w.configure(func(*Config) {})
+	srv := httptest.NewServer(identity.LocalMiddleware("ann", w))
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	t.Cleanup(func() {
 		cancel()
@@ -286,3 +295,39 @@ func (b *blobs) Delete(_ context.Context, name string) error {
 	delete(b.held, name)
 	return nil
 }
+
+// configure rebuilds the API with a changed configuration.
+func (w *world) configure(edit func(*Config)) {
+	edit(&w.config)
+	w.api = New(w.config)
+	w.handler.Store(w.api.Handler())
+}
+
+func (w *world) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
+	w.handler.Load().(http.Handler).ServeHTTP(rw, r)
+}
+
+// own assigns a service name to a source.
+func (w *world) own(name, source string) {
+	w.put(ownership.Kind, name, ownership.Record{Service: name, Source: source})
+}
+
+// notObserving is the discovery engine of a standby.
+type notObserving struct{ *believed }
+
+func (notObserving) Decide(context.Context, string, engine.GuardDecision) ([]engine.GuardState, error) {
+	return nil, errcode.New(errcode.Unavailable, "", "not leading")
+}
+
+// noViews has no published views and no subscribers.
+type noViews struct{}
+
+func (noViews) Published(service string) (_ view.Version)                                 { return }
+func (noViews) Newest(service string) (_ *view.Service, _ time.Duration)                  { return }
+func (noViews) Holders(service string) (_ []routing.ViewHolder)                           { return }
+func (noViews) Subscribers() (_ []routing.Subscriber)                                     { return }
+func (noViews) MayPick(service string, instances []string) (_ routing.Pickers)            { return }
+func (noViews) Holding(ctx context.Context, service string, most int) (_ routing.Holding) { return }
+func (noViews) Refused(service string) (_ int)                                            { return }
+func (noViews) Propagation(service string) (_ slo.Report, _ bool)                         { return }
+func (noViews) Sheds() (_ time.Duration, _ string)                                        { return }

@@ -1,0 +1,142 @@
+// Package artifact stores uploaded executables and deletes those that are no longer referenced.
+package artifact
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"hash"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+const artifactPrefix = "artifacts/"
+
+// BlobName returns an artifact's name in the bucket.
+func BlobName(digest string) string { return artifactPrefix + digest }
+
+// Store holds artifacts by digest. It is safe for concurrent use.
+type Store struct {
+	Records store.Store
+	Bucket  bucket.Bucket
+	Now     func() time.Time
+	// MaxSize limits one artifact, in bytes.
+	MaxSize int64
+	// MaxTotal is the total size above which unreferenced artifacts are collected before their
+	// grace period ends. Zero means no limit.
+	MaxTotal int64
+
+	collecting sync.RWMutex // held for writing by Collect
+	requested  sync.Map     // digest to the time.Time of the last Has or Put
+}
+
+// Pin blocks collection until release is called. Hold it from Check until the record that refers
+// to the artifact is committed.
+func (s *Store) Pin() (release func()) {
+	s.collecting.RLock()
+	return s.collecting.RUnlock
+}
+
+// Check returns an error unless the digest is empty or stored.
+func (s *Store) Check(ctx context.Context, digest string) error {
+	if digest == "" {
+		return nil
+	}
+	_, err := s.Bucket.Stat(ctx, BlobName(digest))
+	if errors.Is(err, bucket.ErrNotFound) {
+		return errcode.New(errcode.Invalid, "upload the file first: `fairlead deploy` does",
+			"artifact %s is not stored", digest)
+	}
+	return err
+}
+
+// Has reports whether an artifact is stored, and if so restarts its grace period.
+func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
+	if err := service.CheckDigest(digest); err != nil {
+		return false, err
+	}
+	defer s.Pin()()
+	_, err := s.Bucket.Stat(ctx, BlobName(digest))
+	if errors.Is(err, bucket.ErrNotFound) {
+		return false, nil
+	}
+	if err == nil {
+		s.requested.Store(digest, s.Now())
+	}
+	return err == nil, err
+}
+
+// Put stores content if it has the given digest and size.
+func (s *Store) Put(ctx context.Context, digest string, size int64, content io.Reader) error {
+	if err := service.CheckDigest(digest); err != nil {
+		return err
+	}
+	if size < 0 || size > s.MaxSize {
+		return errcode.New(errcode.Invalid, "", "a file of %d bytes cannot be taken: at most %d are", size, s.MaxSize)
+	}
+	s.requested.Store(digest, s.Now())
+	in := &verifier{content: content, digest: digest, left: size, sum: sha256.New()}
+	_, err := s.Bucket.Put(ctx, BlobName(digest), in, true)
+	if err != nil {
+		// An HTTP/1.1 client may never read a response that precedes the end of its request.
+		_, _ = io.CopyN(io.Discard, content, in.left+1)
+	}
+	if errors.Is(err, bucket.ErrExists) {
+		return nil
+	}
+	return err
+}
+
+// verifier returns an error instead of io.EOF on a size or digest mismatch, which makes the bucket
+// discard the upload.
+type verifier struct {
+	content io.Reader
+	digest  string
+	left    int64 // bytes still expected
+	sum     hash.Hash
+}
+
+func (v *verifier) Read(p []byte) (int, error) {
+	const hint = "the file changed while it was sent: deploy again when it is whole"
+	n, err := v.content.Read(p)
+	v.sum.Write(p[:n])
+	switch v.left -= int64(n); {
+	case v.left < 0:
+		return 0, errcode.New(errcode.Invalid, hint, "more bytes came than were promised")
+	case err != io.EOF:
+		return n, err
+	case v.left > 0:
+		return 0, errcode.New(errcode.Invalid, hint, "%d bytes fewer came than were promised", v.left)
+	}
+	if got := "sha256:" + hex.EncodeToString(v.sum.Sum(nil)); got != v.digest {
+		return 0, errcode.New(errcode.Invalid, hint, "the bytes that came have the digest %s, not %s", got, v.digest)
+	}
+	return n, io.EOF
+}
+
+// Authorize returns nil if the host has a slot of a revision that uses the artifact.
+func (s *Store) Authorize(ctx context.Context, host, digest string) error {
+	if err := service.CheckDigest(digest); err != nil {
+		return err
+	}
+	revisions, err := records.List[service.Revision](ctx, s.Records, service.KindRevision, "")
+	if err != nil {
+		return err
+	}
+	onHost := func(s service.Slot) bool { return s.Host == host }
+	for _, r := range revisions {
+		if r.Template.Artifact == digest && slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), onHost) {
+			return nil
+		}
+	}
+	return errcode.New(errcode.Forbidden, "", "host %s has no assignment that uses artifact %s", host, digest)
+}

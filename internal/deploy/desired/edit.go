@@ -1,0 +1,172 @@
+package desired
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Scale sets the number of instances.
+func (w *Writer) Scale(ctx context.Context, r Request, instances int) (int32, error) {
+	return w.edit(ctx, r, "scale", func(c *change) (service.Desired, error) {
+		return c.old.Scale(instances, r.Author)
+	})
+}
+
+// Restart replaces every instance.
+func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
+	return w.edit(ctx, r, "restart", func(c *change) (service.Desired, error) {
+		return c.old.Restart(r.Author), nil
+	})
+}
+
+// SetTraffic changes the traffic split or moves tags.
+func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Target, tags map[string]string) (int32, error) {
+	return w.editRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
+		next, err := service.SetTraffic(*c.old, slices.Clone(split), tags, s.revisions)
+		c.verb += " " + wantedText(next)
+		return next, err
+	})
+}
+
+// Abort cancels the change in progress.
+func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
+	return w.editRollout(ctx, r, "abort", func(c *change, s rolloutState) (service.Desired, error) {
+		return service.Abort(*c.old, s.catalog, s.revisions, s.sagas)
+	})
+}
+
+// Retry runs a failed deploy, rollback or traffic change again.
+func (w *Writer) Retry(ctx context.Context, r Request) (int32, error) {
+	return w.editRollout(ctx, r, "retry", func(c *change, s rolloutState) (service.Desired, error) {
+		return service.Retry(*c.old, s.sagas)
+	})
+}
+
+// Pause stops the change in progress before its next step.
+func (w *Writer) Pause(ctx context.Context, r Request) (int32, error) {
+	return w.editRollout(ctx, r, "pause", func(c *change, s rolloutState) (service.Desired, error) {
+		return service.Pause(*c.old)
+	})
+}
+
+// Resume continues a paused change.
+func (w *Writer) Resume(ctx context.Context, r Request) (int32, error) {
+	return w.editRollout(ctx, r, "resume", func(c *change, s rolloutState) (service.Desired, error) {
+		return service.Resume(*c.old)
+	})
+}
+
+// RollbackOptions is the input of Rollback.
+type RollbackOptions struct {
+	To               string // empty selects the revision that served previously
+	ExpectedRevision string // if set, selecting another revision is a conflict
+	DryRun           bool   // only select, and return the current generation
+}
+
+// Rollback pins all traffic to an earlier revision and restores its configuration.
+func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (generation int32, choice service.RollbackChoice, err error) {
+	world, err := w.State.World(ctx)
+	if err != nil {
+		return 0, choice, err
+	}
+	generation, err = w.editRollout(ctx, r, "rollback", func(c *change, s rolloutState) (next service.Desired, err error) {
+		if choice, err = service.ChooseRollback(*c.old, s.catalog, s.revisions, o.To); err != nil {
+			return next, err
+		}
+		if o.ExpectedRevision != "" && choice.Revision != o.ExpectedRevision {
+			return next, errcode.New(errcode.Conflict, "run it again",
+				"a rollback of %s goes to %s by now, not to %s: nothing was changed",
+				r.Service, choice.Revision, o.ExpectedRevision)
+		}
+		for _, rev := range s.revisions {
+			if rev.Name == choice.Revision && len(rev.CrashingSlots(world)) > 0 {
+				choice.Warm = false
+			}
+		}
+		if o.DryRun {
+			return *c.old, nil
+		}
+		c.verb += " to " + choice.Revision + " (" + choice.Reason + ")"
+		next = service.Rollback(*c.old, s.catalog, choice, s.revisions)
+		return next, next.Check()
+	})
+	return generation, choice, err
+}
+
+// edit commits the generation that derive returns, unless it is the current one. After a conflict,
+// it reads the service and calls derive again.
+func (w *Writer) edit(ctx context.Context, r Request, verb string, derive func(*change) (service.Desired, error)) (int32, error) {
+	for attempt := 1; ; attempt++ {
+		old, version, err := w.State.Desired(ctx, r.Service)
+		switch {
+		case err != nil:
+			return 0, err
+		case old.Deleted:
+			return 0, errcode.New(errcode.Conflict, "deploy it again to have it back", "service %s is being deleted", r.Service)
+		case r.Expected != 0 && r.Expected != old.Generation:
+			return 0, generationStands(old, fmt.Sprintf("look at `fairlead status %s` and run it again", r.Service))
+		}
+		c := &change{old: &old, version: version, verb: verb}
+		if c.next, err = derive(c); err != nil || c.next.Generation == old.Generation {
+			return old.Generation, err
+		}
+		c.next.By, c.next.At = r.Author.By, r.Author.At
+		err = w.commit(ctx, c)
+		if attempt == maxAttempts || store.AsConflict(err) == nil && !errors.Is(err, errcode.Conflict) {
+			return c.next.Generation, err
+		}
+	}
+}
+
+// rolloutState holds the controller's records of a service.
+type rolloutState struct {
+	catalog   service.Catalog
+	revisions []service.Revision
+	sagas     []saga.Record
+}
+
+// editRollout is edit for changes that depend on the controller's progress. The commit is also
+// conditional on the catalog, so a rollout that finishes meanwhile causes a new decision.
+func (w *Writer) editRollout(ctx context.Context, r Request, verb string, derive func(*change, rolloutState) (service.Desired, error)) (int32, error) {
+	return w.edit(ctx, r, verb, func(c *change) (next service.Desired, err error) {
+		catalog, version, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
+		if err != nil {
+			return next, err
+		}
+		c.Check(service.KindCatalog, r.Service, version)
+		s := rolloutState{catalog: catalog}
+		if s.revisions, err = w.State.Revisions(ctx, r.Service); err != nil {
+			return next, err
+		}
+		if s.sagas, err = w.State.Sagas(ctx, r.Service); err != nil {
+			return next, err
+		}
+		return derive(c, s)
+	})
+}
+
+// wantedText says in words where traffic is asked to go.
+func wantedText(d service.Desired) string {
+	if len(d.Traffic) == 0 {
+		return "to the latest revision"
+	}
+	parts := make([]string, 0, len(d.Traffic))
+	for _, t := range d.Traffic {
+		text := fmt.Sprintf("%d%% to %s", t.Percent, cmp.Or(t.Revision, "the latest revision"))
+		if t.Tag != "" {
+			text += " (tag " + t.Tag + ")"
+		}
+		parts = append(parts, text)
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,148 @@
+// Package desired writes the desired state of services. Every write is conditional on the records
+// that it was derived from. The controller acts on the result.
+package desired
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Writer changes the desired state of services. Its edit methods return the new generation.
+type Writer struct {
+	Store     store.Store
+	State     *state.Reader
+	Artifacts *artifact.Store
+}
+
+// Request identifies the service to change and the author of the change.
+type Request struct {
+	Service string
+	Author  service.Author
+	// Expected is the generation that the author read. Zero accepts any generation, except in
+	// Deploy, where it requires that the service does not exist.
+	Expected int32
+}
+
+const maxAttempts = 5
+
+// change is a new generation under construction.
+type change struct {
+	records.Tx
+	old     *service.Desired // nil for a new service
+	version uint64           // of old
+	next    service.Desired
+	verb    string // for the event log
+}
+
+// commit atomically writes the generation, its claims on the service and host names, and an event.
+func (w *Writer) commit(ctx context.Context, c *change) error {
+	name := c.next.Service
+	c.Essential = c.next.Deleted
+	c.Put(service.KindDesired, name, c.version, c.next)
+	if c.old == nil {
+		claim, err := ownership.Claim(ctx, w.Store, name, ownership.Host)
+		if err != nil {
+			return err
+		}
+		c.Add(claim)
+	}
+	if !c.next.Deleted {
+		for _, host := range c.next.HostNames {
+			if err := w.claimHostName(ctx, c, host); err != nil {
+				return err
+			}
+		}
+	}
+	addEvent(&c.Tx, event.Event{
+		Service: name, At: c.next.At, Generation: c.next.Generation,
+		Text: fmt.Sprintf("%s asked for by %s", c.verb, cmp.Or(c.next.By, "somebody")),
+	})
+	err := c.Commit(ctx, w.Store)
+	if lost := store.AsConflict(err); lost != nil && lost.Key == c.Writes[0].Key {
+		return raceLost(name, lost.Stands)
+	}
+	return err
+}
+
+func addEvent(tx *records.Tx, e event.Event) {
+	e.Kind = "desired"
+	tx.Put(event.KindEvent, e.Service+"."+ulid.Make().String(), 0, e)
+}
+
+// claimHostName claims a host name that is free or whose owner no longer exists. The controller
+// releases a claim once no route uses the name.
+func (w *Writer) claimHostName(ctx context.Context, c *change, host string) error {
+	claim, version, found, err := records.Get[service.HostClaim](ctx, w.Store, service.KindHostName, host)
+	switch {
+	case err != nil:
+		return err
+	case !found:
+	case claim.Service != c.next.Service:
+		if err := w.ownerGone(ctx, claim.Service, host, &c.Tx); err != nil {
+			return err
+		}
+	case c.old != nil && !c.old.Deleted && slices.Contains(c.old.HostNames, host):
+		c.Check(service.KindHostName, host, version)
+		return nil
+	}
+	c.Put(service.KindHostName, host, version, service.HostClaim{Service: c.next.Service})
+	return nil
+}
+
+// raceLost tells the loser of a race what stands.
+func raceLost(name string, stands store.Document) error {
+	hint := fmt.Sprintf("look at `fairlead get %s` and run it again", name)
+	var d service.Desired
+	if stands.Version == 0 {
+		return errcode.New(errcode.Conflict, hint, "service %s was deleted meanwhile; nothing was changed", name)
+	}
+	if err := json.Unmarshal(stands.Body, &d); err != nil {
+		return errcode.New(errcode.Conflict, hint, "service %s was changed meanwhile; nothing was changed here", name)
+	}
+	return generationStands(d, hint)
+}
+
+func generationStands(d service.Desired, hint string) error {
+	return errcode.New(errcode.Conflict, hint, "generation %d of %s stands, written by %s: nothing was changed", d.Generation, d.Service, cmp.Or(d.By, "somebody"))
+}
+
+// ownerGone refuses a host name that leads to another service that there is.
+func (w *Writer) ownerGone(ctx context.Context, owner, host string, tx *records.Tx) error {
+	d, _, alive, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, owner)
+	switch {
+	case err != nil:
+		return err
+	case !alive:
+		tx.Check(service.KindDesired, owner, 0)
+		return nil
+	case d.Deleted || !slices.Contains(d.HostNames, host):
+		return errcode.New(errcode.Unavailable, "run it again in a moment", "host name %s is being taken from service %s, and still leads there", host, owner)
+	}
+	return errcode.New(errcode.Invalid, "choose another, or deploy "+owner+" without it first", "host name %s leads to service %s already", host, owner)
+}
+
+// retry repeats a read and its conditional write while the store reports a conflict.
+func retry(once func() error) error {
+	var err error
+	for range maxAttempts {
+		err = once()
+		if lost := store.AsConflict(err); lost == nil {
+			return err
+		}
+	}
+	return err
+}

@@ -1,0 +1,57 @@
+package rollout
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// TestAWatcherThatFellBehindListsAgain runs over a store that keeps one commit:
+// whatever is written while the client does not read is too old.
+func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
+	st := memory.Open(memory.Options{KeepCommits: 1})
+	defer st.Close()
+	put := func(kind, name string, value any) {
+		var tx records.Tx
+		tx.Put(kind, name, 0, value)
+		tx.Writes[0].Any = true
+		if err := tx.Commit(t.Context(), st); err != nil {
+			t.Fatal(err)
+		}
+	}
+	record := func(s saga.State, step string) saga.Record {
+		return saga.Record{
+			ID: "hello.s1", Kind: service.WorkDeploy, Owner: "hello", Generation: 1, State: s,
+			Steps: []saga.Step{{Name: "queue", State: step}},
+		}
+	}
+	put(service.KindDesired, "hello", service.Desired{Service: "hello", Generation: 1})
+	f := &follower{store: st, service: "hello", generation: 1, told: map[string]saga.Step{}}
+	from, err := f.snapshot(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 3 {
+		put(service.KindSaga, "hello.s1", record(saga.Running, "running"))
+	}
+	var got []Progress
+	send := func(m Progress) error {
+		got = append(got, m)
+		if m.End == nil {
+			put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
+			put(service.KindSaga, "hello.s1", record(saga.Done, "done"))
+		}
+		return nil
+	}
+	if _, err := f.follow(t.Context(), from, send); !errors.Is(err, store.ErrTooOld) {
+		t.Fatalf("got %v", err)
+	}
+	if err := f.run(t.Context(), send); err != nil || len(got) != 2 || got[1].End.Outcome != "done" {
+		t.Errorf("got %v, %v", got, err)
+	}
+}

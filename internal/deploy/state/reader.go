@@ -1,0 +1,210 @@
+// Package state reads the deployment state of services from the store. Unlike the controller's
+// cache, it works on every replica and sees every acknowledged write.
+package state
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Hosts tells what runs.
+type Hosts interface {
+	// States is every host since the leader started, with its instances.
+	States() []workload.HostState
+}
+
+// Gateways tells who routes by what.
+type Gateways interface {
+	States() []routing.GatewayState
+}
+
+// Reader combines stored records with the latest reports from hosts and gateways.
+type Reader struct {
+	Store    store.Store
+	Hosts    Hosts
+	Gateways Gateways
+	Refusals *identity.Refusals
+	// MayPick returns the callers that may still pick one of the instances.
+	MayPick func(service string, instances []string) routing.Pickers
+}
+
+// Desired returns a service's desired state, which may be a tombstone, and its version.
+func (rd *Reader) Desired(ctx context.Context, name string) (service.Desired, uint64, error) {
+	d, version, found, err := records.Get[service.Desired](ctx, rd.Store, service.KindDesired, name)
+	if err != nil {
+		return service.Desired{}, 0, err
+	}
+	if !found {
+		return service.Desired{}, 0, rd.NotFound(ctx, name)
+	}
+	return d, version, nil
+}
+
+// Revisions returns a service's revisions, ordered by name.
+func (rd *Reader) Revisions(ctx context.Context, name string) ([]service.Revision, error) {
+	all, err := records.List[service.Revision](ctx, rd.Store, service.KindRevision, name+"-")
+	return slices.DeleteFunc(all, func(r service.Revision) bool { return r.Service != name }), err
+}
+
+// Sagas returns a service's sagas other than garbage collection, oldest first.
+func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error) {
+	all, err := records.List[saga.Record](ctx, rd.Store, service.KindSaga, name+".")
+	all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.Owner != name || r.Kind == service.WorkCollect })
+	slices.SortFunc(all, func(x, y saga.Record) int {
+		return cmp.Or(cmp.Compare(x.Generation, y.Generation), x.Started.Compare(y.Started), cmp.Compare(x.ID, y.ID))
+	})
+	return all, err
+}
+
+// CheckAssigned returns an error unless the host has an active slot of the service.
+func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
+	all, err := rd.Revisions(ctx, name)
+	if err != nil {
+		return err
+	}
+	for _, r := range all {
+		if slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
+			return nil
+		}
+	}
+	return errcode.New(errcode.Forbidden, "", "host %s was assigned no instance of service %q", host, name)
+}
+
+// OrphanGateway returns a gateway that serves the service by a route missing from the store, or ""
+// if there is none.
+func (rd *Reader) OrphanGateway(name string) string {
+	for _, g := range rd.Gateways.States() {
+		if slices.Contains(g.Orphaned, name) {
+			return g.Name
+		}
+	}
+	return ""
+}
+
+// NotFound returns the error for a service that is not deployed, with the most useful hint.
+func (rd *Reader) NotFound(ctx context.Context, name string) error {
+	if gateway := rd.OrphanGateway(name); gateway != "" {
+		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it to take it up, or end it: fairlead delete %s; `fairlead explain %s` says more", name, name),
+			"service %q is not in this store, and gateway %s serves it by a route from before", name, gateway)
+	}
+	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner != "" && owner != ownership.Host {
+		return errcode.New(errcode.NotFound, fmt.Sprintf("`fairlead instances %s` and `fairlead resolve %s` show it, `fairlead explain %s/INSTANCE` says more", name, name, name),
+			"service %q is not deployed here: its instances are registered by lease, or declared as a third party's", name)
+	}
+	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
+	if err != nil {
+		return err
+	}
+	names := make([]string, 0, len(docs))
+	for _, d := range docs {
+		names = append(names, d.Name)
+	}
+	hint := "`fairlead deploy` makes one"
+	if near := nearest(name, names); near != "" {
+		hint = "did you mean " + near + "?"
+	} else if len(names) > 0 {
+		hint = "`fairlead get` lists the services"
+	}
+	return errcode.New(errcode.NotFound, hint, "there is no service %q", name)
+}
+
+// nearest is the name that differs from the one given by least, and by no more
+// than a typing error or two; empty when none does.
+func nearest(name string, names []string) string {
+	best, least := "", 1+max(1, min(3, len(name)/3))
+	for _, n := range names {
+		if d := distance(name, n); d < least {
+			best, least = n, d
+		}
+	}
+	return best
+}
+
+// distance counts the letters to add, drop or change.
+func distance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0] = i + 1
+		for j := range len(b) {
+			change := diagonal
+			if a[i] != b[j] {
+				change++
+			}
+			diagonal = row[j+1]
+			row[j+1] = min(change, row[j+1]+1, row[j]+1)
+		}
+	}
+	return row[len(b)]
+}
+
+// SelectLogs validates the revision filter of q and selects the retained logs to include.
+func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.LogQuery) error {
+	revisions, err := rd.Revisions(ctx, q.Service)
+	if err != nil {
+		return err
+	}
+	if q.Revision != "" && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Name == q.Revision }) {
+		return errcode.New(errcode.NotFound, "run `fairlead rollout history "+q.Service+"`",
+			"service %s has no revision %q", q.Service, q.Revision)
+	}
+	// Without a filter, earlier failures are omitted: only the requested revisions are relevant.
+	for i, r := range revisions {
+		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.Names(r.Name)
+		if requested || q.Revision != "" || q.Instance != "" {
+			q.Retained = append(q.Retained, r.Minted)
+		}
+	}
+	return nil
+}
+
+// Service holds the readable records of one deployed service.
+type Service struct {
+	Desired   service.Desired
+	Catalog   service.Catalog
+	Routes    service.Routes
+	Revisions []service.Revision
+	Sagas     []saga.Record
+}
+
+// Services returns all deployed services by name.
+func (rd *Reader) Services(ctx context.Context) (map[string]*Service, error) {
+	all := map[string]*Service{}
+	of := func(name string) *Service { return cmp.Or(all[name], &Service{}) }
+	return all, cmp.Or(
+		each(ctx, rd.Store, service.KindDesired, func(d service.Desired) { all[d.Service] = &Service{Desired: d} }),
+		each(ctx, rd.Store, service.KindCatalog, func(c service.Catalog) { of(c.Service).Catalog = c }),
+		each(ctx, rd.Store, service.KindRoutes, func(r service.Routes) { of(r.Service).Routes = r }),
+		each(ctx, rd.Store, service.KindRevision, func(r service.Revision) {
+			s := of(r.Service)
+			s.Revisions = append(s.Revisions, r)
+		}),
+		each(ctx, rd.Store, service.KindSaga, func(r saga.Record) {
+			s := of(r.Owner)
+			s.Sagas = append(s.Sagas, r)
+		}),
+	)
+}
+
+func each[T any](ctx context.Context, st store.Store, kind string, visit func(T)) error {
+	all, err := records.List[T](ctx, st, kind, "")
+	for _, v := range all {
+		visit(v)
+	}
+	return err
+}

@@ -1,0 +1,116 @@
+package state
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// Snapshot returns a service's records and the World. It rereads up to twice if the store changes
+// meanwhile, so a write that depends on the result must still check the records' versions.
+func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot, *service.World, error) {
+	for attempt := 1; ; attempt++ {
+		s := &service.Snapshot{Service: name}
+		var first uint64
+		for _, q := range []store.Query{
+			{Kind: service.KindSaga, Prefix: name + "."},
+			{Kind: service.KindRevision, Prefix: name + "-"},
+			// An exact match sorts first.
+			{Kind: service.KindDesired, Prefix: name, Limit: 1},
+			{Kind: service.KindCatalog, Prefix: name, Limit: 1},
+			{Kind: service.KindRoutes, Prefix: name, Limit: 1},
+		} {
+			docs, sequence, err := rd.Store.List(ctx, q)
+			if err != nil {
+				return nil, nil, err
+			}
+			first = cmp.Or(first, sequence)
+			for _, d := range docs {
+				if OwnerOf(d.Key) == name {
+					Decode(s, d, rd.Store.Incarnation())
+				}
+			}
+		}
+		w, err := rd.readWorld(ctx, &s.Broken)
+		if err != nil || w.Sequence == first || attempt == 3 {
+			return s, w, err
+		}
+	}
+}
+
+// OwnerOf returns the service that a record belongs to, or "" if its key does not name one.
+func OwnerOf(k store.Key) string {
+	switch k.Kind {
+	case service.KindDesired, service.KindCatalog, service.KindRoutes:
+		return k.Name
+	case service.KindSaga, event.KindEvent:
+		return saga.OwnerOf(k.Name)
+	case service.KindRevision:
+		if i := strings.LastIndexByte(k.Name, '-'); i > 0 {
+			return k.Name[:i]
+		}
+		return k.Name
+	}
+	return ""
+}
+
+// Decode adds one of the service's records to s, which must not be shared yet. A corrupt record is
+// added to s.Broken instead. digestKey is the key for template digests.
+func Decode(s *service.Snapshot, d store.Document, digestKey string) {
+	switch d.Kind {
+	case service.KindDesired:
+		if v, ok := decode[service.Desired](d, &s.Broken); ok {
+			s.Desired, s.Intent = v, v.Value.Template.Digest(digestKey)
+		}
+	case service.KindCatalog:
+		s.Catalog, _ = decode[service.Catalog](d, &s.Broken)
+	case service.KindRoutes:
+		s.Routes, _ = decode[service.Routes](d, &s.Broken)
+	case service.KindRevision:
+		if v, ok := decode[service.Revision](d, &s.Broken); ok {
+			s.Revisions = insert(s.Revisions, v, func(r service.Revision) int32 { return r.Number })
+		}
+	case service.KindSaga:
+		if v, ok := decode[saga.Record](d, &s.Broken); ok {
+			s.Sagas = insert(s.Sagas, v, func(r saga.Record) string { return r.ID })
+		}
+	case event.KindEvent:
+		s.Events = insertName(s.Events, d)
+	case service.KindHostName:
+		s.Claims = insertName(s.Claims, d)
+	}
+}
+
+func decode[T any](d store.Document, broken *[]service.Broken) (service.Doc[T], bool) {
+	doc := service.Doc[T]{Version: d.Version}
+	if err := json.Unmarshal(d.Body, &doc.Value); err != nil {
+		*broken = append(*broken,
+			service.Broken{Kind: d.Kind, Name: d.Name, Version: d.Version, Problem: err.Error()})
+		return service.Doc[T]{}, false
+	}
+	return doc, true
+}
+
+func insertName(list []service.Doc[string], d store.Document) []service.Doc[string] {
+	doc := service.Doc[string]{Value: d.Name, Version: d.Version}
+	return insert(list, doc, func(name string) string { return name })
+}
+
+// insert adds v to a list sorted by key, replacing an element with the same key.
+func insert[T any, K cmp.Ordered](list []service.Doc[T], v service.Doc[T], key func(T) K) []service.Doc[T] {
+	i, found := slices.BinarySearchFunc(list, key(v.Value), func(d service.Doc[T], k K) int {
+		return cmp.Compare(key(d.Value), k)
+	})
+	if found {
+		list[i] = v
+		return list
+	}
+	return slices.Insert(list, i, v)
+}

@@ -1,0 +1,138 @@
+package state
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// World returns the stored hosts and gateways with their latest reports.
+func (rd *Reader) World(ctx context.Context) (*service.World, error) {
+	return rd.readWorld(ctx, new([]service.Broken))
+}
+
+func (rd *Reader) readWorld(ctx context.Context, broken *[]service.Broken) (*service.World, error) {
+	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
+	if err != nil {
+		return nil, err
+	}
+	var gateways []service.Gateway
+	for _, d := range docs {
+		// A gateway whose record is corrupt is still a member, and may be using any route.
+		g, _ := decode[service.Gateway](d, broken)
+		g.Value.Name = d.Name
+		gateways = append(gateways, g.Value)
+	}
+	docs, sequence, err := rd.Store.List(ctx, store.Query{Kind: service.KindHost})
+	if err != nil {
+		return nil, err
+	}
+	var hosts []workload.Host
+	for _, d := range docs {
+		if h, ok := decode[workload.Host](d, broken); ok {
+			hosts = append(hosts, h.Value)
+		}
+	}
+	w := rd.hostsWorld(hosts)
+	w.Gateways = service.Known(gateways, rd.Gateways.States(), math.MaxInt64)
+	w.Incarnation, w.Sequence = rd.Store.Incarnation(), sequence
+	w.Polls, w.MayPick = service.Polls(w.Gateways), rd.MayPick
+	return w, nil
+}
+
+// hostsWorld returns a World in which only the host fields are set.
+func (rd *Reader) hostsWorld(known []workload.Host) *service.World {
+	w := &service.World{
+		Hosts: map[string]workload.HostState{}, Instances: map[string][]workload.Instance{}, Of: map[string][]workload.Instance{},
+		Draining: map[string]bool{}, Revoked: map[string]bool{}, Gone: map[string]bool{},
+	}
+	retired := map[string]bool{} // :: host name → a person ended its membership
+	for _, h := range known {
+		retired[h.Name] = h.Retired
+		if rd.Refusals.Refused(identity.ID{Role: identity.Host, Name: h.Name}) {
+			w.Revoked[h.Name] = true
+		}
+		w.Draining[h.Name] = h.Draining && !h.Retired
+	}
+	w.Retired = func(host string) bool { return retired[host] }
+	for _, h := range rd.Hosts.States() {
+		w.Hosts[h.Name] = h
+		for _, i := range h.Instances {
+			i.Host, i.Zone = cmp.Or(i.Host, h.Name), cmp.Or(i.Zone, h.Zone)
+			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
+			w.Of[i.Service] = append(w.Of[i.Service], i)
+		}
+	}
+	w.ExpireRevokedHosts()
+	return w
+}
+
+// ActiveHosts returns the hosts that are not retired, ordered by name.
+func (rd *Reader) ActiveHosts(ctx context.Context) ([]workload.Host, error) {
+	known, err := records.List[workload.Host](ctx, rd.Store, service.KindHost, "")
+	return slices.DeleteFunc(known, func(h workload.Host) bool { return h.Retired }), err
+}
+
+// MissingMembers returns warnings if no host or no gateway is connected. It ignores store errors.
+func (rd *Reader) MissingMembers(ctx context.Context) []string {
+	hosts := map[string]sight{} // :: host name → as last heard
+	for _, h := range rd.Hosts.States() {
+		hosts[h.Name] = sight{h.Connected, h.Silent}
+	}
+	gateways := map[string]sight{} // :: gateway name → as last heard
+	for _, g := range rd.Gateways.States() {
+		gateways[g.Name] = sight{g.Connected, g.Silent}
+	}
+	var out []string
+	if known, err := rd.ActiveHosts(ctx); err == nil {
+		names := make([]string, 0, len(known))
+		for _, h := range known {
+			names = append(names, h.Name)
+		}
+		out = append(out, nobody("host", "nothing can be started", names, hosts)...)
+	}
+	if known, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, ""); err == nil {
+		names := make([]string, 0, len(known))
+		for _, g := range known {
+			names = append(names, g.Name)
+		}
+		out = append(out, nobody("gateway", "no traffic can be moved", names, gateways)...)
+	}
+	return out
+}
+
+// sight is one member as it was last heard.
+type sight struct {
+	connected bool
+	silent    time.Duration
+}
+
+// nobody says that none of a role is connected; nothing where one is.
+func nobody(role, effect string, names []string, heard map[string]sight) []string {
+	for _, s := range heard {
+		if s.connected {
+			return nil
+		}
+	}
+	if len(names) == 0 {
+		return []string{fmt.Sprintf("no %s is known, so %s until one joins: fairlead token create --role %s", role, effect, role)}
+	}
+	for i, n := range names {
+		if s, ok := heard[n]; ok {
+			names[i] = fmt.Sprintf("%s was last heard %s ago", n, s.silent.Round(time.Second))
+		} else {
+			names[i] = n + " was not heard since control started"
+		}
+	}
+	return []string{fmt.Sprintf("no %s is connected, so %s until one is: %s", role, effect, strings.Join(names, ", "))}
+}

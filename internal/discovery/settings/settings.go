@@ -1,0 +1,170 @@
+// Package settings stores each service's health contract and policy, and records their changes.
+package settings
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Hints for invalid settings.
+const (
+	ContractHint = "docs/reference/health-contract.md gives each field with its reason"
+	PolicyHint   = "docs/reference/service-policy.md gives each field with its reason"
+)
+
+// Store reads and writes settings.
+type Store struct {
+	Records store.Store
+	Bucket  bucket.Bucket // holds archived changes
+}
+
+// Request identifies the service to change and the author of the change.
+type Request struct {
+	Service, By string
+	// Precondition is checked in the commit, so that a deleted service gets no new settings.
+	Precondition store.Check
+}
+
+// Contract returns a service's health contract, or the default if none is declared.
+func (s *Store) Contract(ctx context.Context, name string) (c eligibility.Contract, declared bool, err error) {
+	if c, _, declared, err = records.Get[eligibility.Contract](ctx, s.Records, engine.KindContract, name); !declared {
+		c = eligibility.Default()
+	}
+	return c, declared, err
+}
+
+// Policy returns a service's policy, or the default if none is declared.
+func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, declared bool, err error) {
+	if p, _, declared, err = records.Get[policy.Policy](ctx, s.Records, engine.KindGovernance, name); !declared {
+		p = policy.DefaultPolicy()
+	}
+	return p, declared, err
+}
+
+// SetContract validates, stores and returns a contract. External services supply only outcomes,
+// which is their profile unless hasProfile is set.
+func (s *Store) SetContract(ctx context.Context, r Request, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
+	owner, err := ownership.Owner(ctx, s.Records, r.Service)
+	if err != nil {
+		return c, err
+	}
+	if owner == ownership.External {
+		if !hasProfile {
+			c.Profile = eligibility.Profile{Outcomes: true}
+		} else if c.Profile.Probe || c.Profile.Self {
+			err = errors.New("profile: the service is somebody else's: outcomes are all that is to be had of it")
+		}
+	}
+	if err := cmp.Or(err, c.Check()); err != nil {
+		return c, errcode.New(errcode.Invalid, ContractHint, "the contract is refused: %w", err)
+	}
+	return c, replace(ctx, s.Records, r, engine.KindContract, "contract", eligibility.Default(), c)
+}
+
+// SetPolicy validates and stores a policy. A dangerous policy requires force.
+func (s *Store) SetPolicy(ctx context.Context, r Request, p policy.Policy, force bool) error {
+	if err := p.Check(); err != nil {
+		return errcode.New(errcode.Invalid, PolicyHint, "the policy is refused: %w", err)
+	}
+	if d := p.Dangers(); len(d) > 0 && !force {
+		return errcode.New(errcode.Invalid, "--force takes it all the same; "+PolicyHint,
+			"the policy is refused: %s", strings.Join(d, "\n"))
+	}
+	return replace(ctx, s.Records, r, engine.KindGovernance, "policy", policy.DefaultPolicy(), p)
+}
+
+// replace commits a setting together with a record of the change. It overwrites a corrupt setting.
+func replace[T any](ctx context.Context, st store.Store, r Request, kind, label string, defaults, next T) error {
+	old, version, declared, err := records.Get[T](ctx, st, kind, r.Service)
+	corrupt := errcode.CodeOf(err) == errcode.NeedsOperator
+	if err != nil && !corrupt {
+		return err
+	}
+	if !declared {
+		old = defaults
+	}
+	change := engine.Policy{Service: r.Service, At: time.Now().UTC(), By: r.By, What: label}
+	if change.Changes, err = fieldChanges(old, next); err != nil {
+		return err
+	}
+	if kind == engine.KindContract {
+		if change.Before, err = json.Marshal(old); err != nil {
+			return fmt.Errorf("cannot encode a contract: %w", err)
+		}
+	}
+	tx := records.Tx{Apply: store.Apply{Checks: []store.Check{r.Precondition}}}
+	tx.Put(kind, r.Service, version, next)
+	tx.Writes[0].Any = corrupt
+	tx.Put(engine.KindPolicy, r.Service+"."+ulid.Make().String(), 0, change)
+	return tx.Commit(ctx, st)
+}
+
+// Changes returns the latest contract and policy changes from the store and the archive, oldest
+// first.
+func (s *Store) Changes(ctx context.Context, name string, limit int) ([]engine.Policy, error) {
+	all, err := records.List[engine.Policy](ctx, s.Records, engine.KindPolicy, name+".")
+	if err != nil {
+		return nil, err
+	}
+	if len(all) == 0 || len(all) >= engine.KeptPolicies { // else none were sealed
+		// What cannot be read is said beside the transitions, which are in the same parts.
+		_ = engine.NewArchive(s.Bucket).Read(ctx, name, func(docs []engine.Sealed) bool {
+			for _, d := range docs {
+				var p engine.Policy
+				if d.Kind == engine.KindPolicy && json.Unmarshal(d.Body, &p) == nil {
+					all = append(all, p)
+				}
+			}
+			return len(all) < limit
+		})
+	}
+	slices.SortStableFunc(all, func(x, y engine.Policy) int { return x.At.Compare(y.At) })
+	return all[max(0, len(all)-limit):], nil
+}
+
+// fieldChanges says field by field what is different.
+func fieldChanges(was, is any) ([]string, error) {
+	fields := func(c any) (out map[string]json.RawMessage, err error) { // :: field → as JSON
+		raw, err := json.Marshal(c)
+		if err == nil {
+			err = json.Unmarshal(raw, &out)
+		}
+		return out, err
+	}
+	before, err := fields(was)
+	if err != nil {
+		return nil, fmt.Errorf("cannot compare what governs a service: %w", err)
+	}
+	after, err := fields(is)
+	if err != nil {
+		return nil, fmt.Errorf("cannot compare what governs a service: %w", err)
+	}
+	both := maps.Clone(before)
+	maps.Copy(both, after)
+	var out []string
+	for _, field := range slices.Sorted(maps.Keys(both)) {
+		x, y := string(before[field]), string(after[field])
+		if x != y {
+			out = append(out, fmt.Sprintf("%s %s → %s", field, cmp.Or(x, "none"), cmp.Or(y, "none")))
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,171 @@
+// Package challenge verifies over HTTP that a registrant controls the address that it registers.
+package challenge
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+)
+
+const (
+	challengePath = "/.well-known/fairlead/"
+	challengeFor  = 10 * time.Minute
+	challengeWait = 5 * time.Second
+	// mostChallenges are open at once; the oldest of who has most of them gives way.
+	mostChallenges = 1000
+)
+
+// Verifier issues and checks challenges. It is safe for concurrent use.
+type Verifier struct {
+	// AllowLoopback lets workloads register loopback addresses, which operators always may.
+	AllowLoopback bool
+	// IsOwnAddress reports whether this process listens on an address. It may be nil.
+	IsOwnAddress func(netip.AddrPort) bool
+	Log          *slog.Logger
+
+	mu   sync.Mutex
+	open map[string]challenge // by token
+}
+
+type challenge struct {
+	of      lease.Registration
+	content string
+	since   time.Time
+}
+
+// Issue opens a challenge: the address must serve content at path. The content is independent of
+// the path, so a server that echoes requests does not pass.
+func (v *Verifier) Issue(r lease.Registration) (token, path, content string) {
+	random := make([]byte, 32)
+	_, _ = rand.Read(random) // never fails
+	token = hex.EncodeToString(random[:16])
+	c := challenge{of: r, content: hex.EncodeToString(random[16:]), since: time.Now()}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.open == nil {
+		v.open = map[string]challenge{}
+	}
+	maps.DeleteFunc(v.open, func(_ string, x challenge) bool { return time.Since(x.since) > challengeFor })
+	if len(v.open) >= mostChallenges {
+		v.evict()
+	}
+	v.open[token] = c
+	return token, challengePath + token, c.content
+}
+
+// Verify consumes a challenge and checks that the registration's address serves its content.
+func (v *Verifier) Verify(ctx context.Context, who identity.ID, token string, r lease.Registration) error {
+	c, err := v.consume(token, r)
+	if err != nil {
+		return err
+	}
+	if err := v.fetch(ctx, who, token, c); err != nil {
+		// Returning the cause would let a workload scan ports from control's network.
+		v.Log.Info("registration challenge failed", "address", r.Address, "by", r.By, "error", err)
+		return errcode.New(errcode.Invalid,
+			"serve the challenge content at its path and register again; control's log has the cause",
+			"cannot verify ownership of address %s", r.Address)
+	}
+	return nil
+}
+
+// evict drops the oldest challenge of the registrant that has the most.
+func (v *Verifier) evict() {
+	of := map[string]int{} // :: registrant → open challenges
+	for _, x := range v.open {
+		of[x.of.By]++
+	}
+	victim := ""
+	for t, x := range v.open {
+		y := v.open[victim]
+		if n := of[x.of.By] - of[y.of.By]; victim == "" || n > 0 || n == 0 && x.since.Before(y.since) {
+			victim = t
+		}
+	}
+	delete(v.open, victim)
+}
+
+// consume removes and returns an open challenge.
+func (v *Verifier) consume(token string, r lease.Registration) (challenge, error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	c, open := v.open[token]
+	if !open || c.of != r || time.Since(c.since) > challengeFor {
+		return c, errcode.New(errcode.Invalid, "ask for one by registering without a challenge", "the challenge is not open for this registration")
+	}
+	delete(v.open, token)
+	return c, nil
+}
+
+// CheckAddress rejects addresses that control must not dial on the registrant's behalf.
+func (v *Verifier) CheckAddress(registrant identity.ID, address string) error {
+	if err := validate.Address(address); err != nil {
+		return err
+	}
+	if host, port, _ := strings.Cut(address, ":"); strings.HasSuffix("."+host, ".localhost") {
+		address = "127.0.0.1:" + port
+	}
+	target, _ := netip.ParseAddrPort(address)
+	switch ip := target.Addr(); {
+	case !target.IsValid():
+		return nil // a DNS name; fetch checks the addresses that it resolves to
+	case ip.IsLoopback() && !v.AllowLoopback && registrant.Role != identity.Operator:
+		return errors.New("only an operator may register a loopback address")
+	case !ip.IsLoopback() && !ip.IsGlobalUnicast():
+		return fmt.Errorf("%s is not a routable unicast address", ip)
+	case v.IsOwnAddress != nil && v.IsOwnAddress(target):
+		return fmt.Errorf("%s belongs to the control plane", address)
+	}
+	return nil
+}
+
+// fetch verifies that the address serves the challenge content.
+func (v *Verifier) fetch(ctx context.Context, registrant identity.ID, token string, c challenge) error {
+	ctx, cancel := context.WithTimeout(ctx, challengeWait)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.of.Address+challengePath+token, nil)
+	if err != nil {
+		return err
+	}
+	req.Header.Set("User-Agent", "fairlead-registry")
+	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
+		return v.CheckAddress(registrant, resolved)
+	}}
+	once := &http.Transport{
+		DisableKeepAlives: true, DialContext: dialer.DialContext, MaxResponseHeaderBytes: 16 << 10,
+	}
+	resp, err := once.RoundTrip(req) // redirects are not followed
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
+	switch {
+	case err != nil:
+		return err
+	case resp.StatusCode != http.StatusOK:
+		return fmt.Errorf("unexpected status %d", resp.StatusCode)
+	case subtle.ConstantTimeCompare(bytes.TrimRight(body, "\r\n"), []byte(c.content)) != 1:
+		return errors.New("the response does not match the challenge")
+	}
+	return nil
+}

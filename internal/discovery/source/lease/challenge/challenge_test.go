@@ -1,0 +1,35 @@
+package challenge
+
+import (
+	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+)
+
+func TestIssue_LimitsOpenChallenges(t *testing.T) {
+	var v Verifier
+	for range mostChallenges + 10 {
+		v.Issue(lease.Registration{By: "a"})
+	}
+	if len(v.open) != mostChallenges {
+		t.Errorf("%d challenges are open, want %d", len(v.open), mostChallenges)
+	}
+}
+
+func TestFetch_RejectsNameThatResolvesToLoopback(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	address := strings.Replace(server.Listener.Addr().String(), "127.0.0.1", "localhost", 1)
+	caller := identity.ID{Role: identity.Caller, Name: "m"}
+	err := new(Verifier).fetch(t.Context(), caller, "token", challenge{of: lease.Registration{Address: address}})
+	var dialErr *net.OpError
+	if !errors.As(err, &dialErr) {
+		t.Errorf("got %v, want a dial error", err)
+	}
+}

@@ -1,0 +1,67 @@
+// Package ownership records which source owns each service name. A source claims the name in the
+// commit that writes its first record of the service, and releases it with the last.
+package ownership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Kind is the store kind of ownership records, which are named after the service.
+const Kind = "owner"
+
+// Sources that can own a service name.
+const (
+	Host     = "host"
+	Lease    = "lease"
+	External = "external"
+)
+
+// ErrTaken means that another source owns the name.
+var ErrTaken = errors.New("already in use")
+
+// Record assigns a service name to a source.
+type Record struct {
+	Service string `json:"service"`
+	Source  string `json:"source"`
+}
+
+// Owner returns the source that owns the name, or "" if the name is free.
+func Owner(ctx context.Context, st store.Store, service string) (string, error) {
+	r, _, _, err := records.Get[Record](ctx, st, Kind, service)
+	return r.Source, err
+}
+
+// Claim returns the write that assigns the name to source, or an error wrapping ErrTaken. Commit it
+// with the source's first record of the service. It conflicts with any concurrent claim or release.
+func Claim(ctx context.Context, st store.Store, service, source string) (store.Write, error) {
+	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
+	if err != nil {
+		return store.Write{}, err
+	}
+	if found && r.Source != source {
+		return store.Write{}, errcode.New(errcode.Invalid, r.hint(),
+			"service name %s is %w by source %s", service, ErrTaken, r.Source)
+	}
+	body, err := json.Marshal(Record{Service: service, Source: source})
+	return store.Write{Key: store.Key{Kind: Kind, Name: service}, Expect: version, Body: body}, err
+}
+
+// Release returns the write that frees the name. The write is unconditional, so the owner must
+// commit it together with a conditional deletion of its last record of the service.
+func Release(service string) store.Write {
+	return store.Write{Key: store.Key{Kind: Kind, Name: service}, Any: true, Delete: true}
+}
+
+func (r Record) hint() string {
+	return "choose another name" + map[string]string{
+		Host:     ", or first run: fairlead delete " + r.Service,
+		External: ", or first run: fairlead source static delete " + r.Service,
+		Lease:    ", or first deregister the service's instances",
+	}[r.Source]
+}

@@ -1,0 +1,102 @@
+// Package records reads and writes typed JSON records in a store.
+package records
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// Get reads one record. A record that cannot be decoded is an errcode.NeedsOperator error.
+func Get[T any](ctx context.Context, st store.Store, kind, name string) (value T, version uint64, found bool, err error) {
+	d, err := st.Get(ctx, store.Key{Kind: kind, Name: name})
+	if errors.Is(err, store.ErrNotFound) {
+		return value, 0, false, nil
+	}
+	if err != nil {
+		return value, 0, false, err
+	}
+	if err := json.Unmarshal(d.Body, &value); err != nil {
+		return value, 0, false, errcode.New(errcode.NeedsOperator, "look at the document in the store; nothing else is held up by it", "cannot read %s: %w", d.Key, err)
+	}
+	return value, d.Version, true, nil
+}
+
+// List reads the records whose names have the prefix. It skips those that cannot be decoded.
+func List[T any](ctx context.Context, st store.Store, kind, prefix string) ([]T, error) {
+	docs, _, err := st.List(ctx, store.Query{Kind: kind, Prefix: prefix})
+	var out []T
+	for _, d := range docs {
+		var v T
+		if json.Unmarshal(d.Body, &v) == nil {
+			out = append(out, v)
+		}
+	}
+	return out, err
+}
+
+// ListStrict reads all records of a kind, and fails if one cannot be decoded.
+func ListStrict[T any](ctx context.Context, st store.Store, kind string) ([]T, error) {
+	docs, _, err := st.List(ctx, store.Query{Kind: kind})
+	if err != nil {
+		return nil, err
+	}
+	out := make([]T, len(docs))
+	for i, d := range docs {
+		if err := json.Unmarshal(d.Body, &out[i]); err != nil {
+			return nil, fmt.Errorf("cannot read %s: %w", d.Key, err)
+		}
+	}
+	return out, nil
+}
+
+// Tx collects the checks and writes of one commit. The zero value is ready to use.
+type Tx struct {
+	store.Apply
+	err error // first encoding error
+}
+
+// Check requires a record to have the version; zero requires it to be absent.
+func (t *Tx) Check(kind, name string, version uint64) {
+	t.Checks = append(t.Checks, store.Check{Key: store.Key{Kind: kind, Name: name}, Version: version})
+}
+
+// Put replaces the given version of a record; zero creates it. Commit reports encoding errors.
+func (t *Tx) Put(kind, name string, version uint64, value any) {
+	key := store.Key{Kind: kind, Name: name}
+	body, err := json.Marshal(value)
+	if err != nil && t.err == nil {
+		t.err = fmt.Errorf("cannot encode %s: %w", key, err)
+	}
+	t.Add(store.Write{Key: key, Expect: version, Body: body})
+}
+
+// Delete removes the given version of a record.
+func (t *Tx) Delete(kind, name string, version uint64) {
+	t.Add(store.Write{Key: store.Key{Kind: kind, Name: name}, Expect: version, Delete: true})
+}
+
+// Add appends prepared writes.
+func (t *Tx) Add(writes ...store.Write) { t.Writes = append(t.Writes, writes...) }
+
+// Commit applies the transaction, unless it is empty. If the outcome is unknown, it retries under
+// the same ID, which the store applies at most once.
+func (t *Tx) Commit(ctx context.Context, st store.Store) (err error) {
+	if t.err != nil || len(t.Checks)+len(t.Writes) == 0 {
+		return t.err
+	}
+	t.ID = ulid.Make().String()
+	for range 3 {
+		_, err = st.Apply(ctx, t.Apply)
+		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || ctx.Err() != nil {
+			break
+		}
+	}
+	return err
+}

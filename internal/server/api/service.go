@@ -1,0 +1,195 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// serviceAPI implements ServiceAPIService.
+type serviceAPI struct {
+	store     store.Store
+	state     *state.Reader
+	writer    *desired.Writer
+	artifacts *artifact.Store
+	gateways  state.Gateways
+	logs      Logs
+	leader    Leader
+	discovery Discovery
+	views     Views
+	health    *healthReader
+}
+
+// GetService returns the desired document, a tombstone too.
+func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairleadv1.GetServiceRequest]) (*connect.Response[fairleadv1.GetServiceResponse], error) {
+	d, _, err := a.state.Desired(ctx, req.Msg.GetService())
+	if err != nil {
+		return nil, err
+	}
+	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, d.Service)
+	if err != nil {
+		return nil, err
+	}
+	revisions, err := a.state.Revisions(ctx, d.Service)
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.GetServiceResponse{Service: serviceTo(d)}
+	if base := serviceTo(d.LastSuccessful(catalog, revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
+		out.LastSuccessful = base
+	}
+	return connect.NewResponse(out), nil
+}
+
+// ListServices says in a line each how the services do.
+func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.ListServicesRequest]) (*connect.Response[fairleadv1.ListServicesResponse], error) {
+	deployed, err := a.state.Services(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w, err := a.state.World(ctx)
+	if err != nil {
+		return nil, err
+	}
+	owners, err := records.List[ownership.Record](ctx, a.store, ownership.Kind, "")
+	if err != nil {
+		return nil, err
+	}
+	out := &fairleadv1.ListServicesResponse{}
+	for name, s := range deployed {
+		out.Services = append(out.Services, &fairleadv1.ServiceSummary{
+			Service: name, Source: ownership.Host, Url: a.url(naming.LocalHost(name)),
+			Generation: s.Desired.Generation, ObservedGeneration: s.Catalog.ObservedGeneration,
+			Rollout: rollout.State(s.Desired, s.Catalog, s.Sagas), Revision: s.Catalog.Latest,
+			Health: healthTo(a.health.deployedHealth(s.Catalog, s.Routes, s.Revisions, w)),
+		})
+	}
+	for _, o := range owners {
+		if o.Source != ownership.Host && deployed[o.Service] == nil {
+			out.Services = append(out.Services, &fairleadv1.ServiceSummary{
+				Service: o.Service, Source: o.Source, Health: healthTo(a.health.registeredHealth(o.Service)),
+			})
+		}
+	}
+	slices.SortStableFunc(out.Services, func(x, y *fairleadv1.ServiceSummary) int { return cmp.Compare(x.GetService(), y.GetService()) })
+	return connect.NewResponse(out), nil
+}
+
+// ListRevisions returns a service's revisions, ordered by name.
+func (a *serviceAPI) ListRevisions(ctx context.Context, req *connect.Request[fairleadv1.ListRevisionsRequest]) (*connect.Response[fairleadv1.ListRevisionsResponse], error) {
+	if _, _, err := a.state.Desired(ctx, req.Msg.GetService()); err != nil {
+		return nil, err
+	}
+	all, err := a.state.Revisions(ctx, req.Msg.GetService())
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&fairleadv1.ListRevisionsResponse{Revisions: revisionsTo(all)}), nil
+}
+
+// ListEvents returns the newest lines of a service's history, oldest first.
+func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairleadv1.ListEventsRequest]) (*connect.Response[fairleadv1.ListEventsResponse], error) {
+	name := req.Msg.GetService()
+	events, err := records.List[event.Event](ctx, a.store, event.KindEvent, name+".")
+	if err != nil {
+		return nil, err
+	}
+	if len(events) == 0 {
+		if _, _, err := a.state.Desired(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	limit := int(req.Msg.GetLimit())
+	if limit <= 0 {
+		limit = 100
+	}
+	slices.SortStableFunc(events, func(x, y event.Event) int { return x.At.Compare(y.At) })
+	out := &fairleadv1.ListEventsResponse{}
+	for _, e := range events[max(0, len(events)-limit):] {
+		out.Events = append(out.Events, &fairleadv1.Event{
+			At: timestamp(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
+		})
+	}
+	return connect.NewResponse(out), nil
+}
+
+// url is where a host name is reached, by a gateway that is connected if there
+// is one. It has no port where none is known.
+func (a *serviceAPI) url(host string) string {
+	address := ""
+	for _, g := range a.gateways.States() {
+		if g.Public != "" && (address == "" || g.Connected) {
+			address = g.Public
+			if g.Connected {
+				break
+			}
+		}
+	}
+	return naming.URL(host, portOf(address))
+}
+
+func portOf(address string) uint16 {
+	_, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return 0
+	}
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return 0
+	}
+	return uint16(n)
+}
+
+// StreamLogs sends what a service's instances wrote, and, when followed, what
+// they write.
+func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairleadv1.StreamLogsRequest], stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
+	m := req.Msg
+	d, _, err := a.state.Desired(ctx, m.GetService())
+	if err != nil {
+		return err
+	}
+	if m.GetTailLines() < 0 {
+		return errcode.New(errcode.Invalid, "", "%d lines cannot be shown: give a positive number", m.GetTailLines())
+	}
+	q := service.LogQuery{
+		Service: m.GetService(), Revision: m.GetRevision(), Instance: m.GetInstance(),
+		Tail: cmp.Or(int(m.GetTailLines()), 100), Follow: m.GetFollow(),
+	}
+	if err := a.state.SelectLogs(ctx, d, &q); err != nil {
+		return err
+	}
+	// Headers leave with the first message: the caller learns that it follows.
+	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
+		return err
+	}
+	// Several hosts may answer at once, and a stream takes one at a time.
+	var one sync.Mutex
+	return a.logs.Logs(ctx, q, func(lines []service.LogLine) error {
+		one.Lock()
+		defer one.Unlock()
+		out := &fairleadv1.StreamLogsResponse{}
+		for _, l := range lines {
+			out.Entries = append(out.Entries, &fairleadv1.LogEntry{Instance: l.Instance, Revision: l.Revision, Text: l.Text})
+		}
+		return stream.Send(out)
+	})
+}

@@ -1,0 +1,51 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"io"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// HasArtifact says whether the digest is stored already. It then stays for a
+// while, so that a deploy can name it.
+func (a *serviceAPI) HasArtifact(ctx context.Context, req *connect.Request[fairleadv1.HasArtifactRequest]) (*connect.Response[fairleadv1.HasArtifactResponse], error) {
+	present, err := a.artifacts.Has(ctx, req.Msg.GetDigest())
+	return respond(&fairleadv1.HasArtifactResponse{Present: present}, err)
+}
+
+// UploadArtifact stores a file whose digest and size the first message names.
+// What does not match them is not stored.
+func (a *serviceAPI) UploadArtifact(ctx context.Context, stream *connect.ClientStream[fairleadv1.UploadArtifactRequest]) (*connect.Response[fairleadv1.UploadArtifactResponse], error) {
+	if !stream.Receive() {
+		return nil, cmp.Or[error](stream.Err(), errcode.New(errcode.Invalid, "", "the upload is empty"))
+	}
+	header := stream.Msg().GetHeader()
+	if header == nil {
+		return nil, errcode.New(errcode.Invalid, "send the header with digest and size first", "the upload does not begin with its header")
+	}
+	err := a.artifacts.Put(ctx, header.GetDigest(), header.GetSize(), &chunkReader{stream: stream})
+	return respond(&fairleadv1.UploadArtifactResponse{Digest: header.GetDigest()}, err)
+}
+
+// chunkReader adapts an upload stream to io.Reader.
+type chunkReader struct {
+	stream *connect.ClientStream[fairleadv1.UploadArtifactRequest]
+	chunk  []byte // received but not yet read
+}
+
+func (r *chunkReader) Read(p []byte) (int, error) {
+	for len(r.chunk) == 0 {
+		if !r.stream.Receive() {
+			return 0, cmp.Or(r.stream.Err(), io.EOF)
+		}
+		r.chunk = r.stream.Msg().GetChunk()
+	}
+	n := copy(p, r.chunk)
+	r.chunk = r.chunk[n:]
+	return n, nil
+}

@@ -1,0 +1,167 @@
+// Package enrollment manages join tokens and issues, renews and revokes identities.
+package enrollment
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Authority signs identities; *identity.Authority is one.
+type Authority interface {
+	Sign(csrPEM []byte, id identity.ID, opts ...identity.SignOption) ([]byte, error)
+	Bundle() []byte
+	Fingerprint() string
+	TrustDomain() string
+}
+
+// Service issues and revokes identities. Its methods take the acting peer from the context, and
+// return certificates in PEM format.
+type Service struct {
+	Store     store.Store
+	Authority Authority
+	// Refusals is this server's copy of the revocation list.
+	Refusals *identity.Refusals
+	// Subscribed reports whether an identity subscribes to views.
+	Subscribed func(role identity.Role, name string) bool
+	// CheckAssigned returns an error unless the host runs the service.
+	CheckAssigned func(ctx context.Context, host, service string) error
+	Now           func() time.Time
+	Log           *slog.Logger
+
+	enforcers sync.Map // *[]string of enforced revocations to the peer that reported them
+}
+
+func principal(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
+
+// Renew issues a new certificate for the peer's identity, even if it has expired. A host can renew
+// a service's identity only while it runs the service.
+func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
+	p := identity.PeerFromContext(ctx)
+	if p.Anonymous() || p.Local {
+		return nil, errcode.New(errcode.Unauthenticated, "join with a token", "nobody's identity cannot be renewed")
+	}
+	if p.ID.Role == identity.Control {
+		return nil, errcode.New(errcode.Forbidden, "", "control certificates cannot be renewed remotely")
+	}
+	if p.ID.Role == identity.Service {
+		if err := s.CheckAssigned(ctx, p.HeldBy, p.ID.Name); err != nil {
+			return nil, err
+		}
+	}
+	cert, err := s.Authority.Sign(csr, p.ID, identity.HeldBy(p.HeldBy))
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	// This control's list may be a second old.
+	if err := s.notRevoked(ctx, p.ID.Role, p.ID.Name); err != nil {
+		return nil, err
+	}
+	return cert, nil
+}
+
+// IssueCaller issues a caller's certificate. A name that is in use requires reissue.
+func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reissue bool) ([]byte, error) {
+	if err := identity.CheckName(name); err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	id := identity.ID{TrustDomain: s.Authority.TrustDomain(), Role: identity.Caller, Name: name}
+	cert, err := s.Authority.Sign(csr, id)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	if err := s.claimName(ctx, id, "", reissue); err != nil {
+		return nil, err
+	}
+	s.Log.Info("a caller's identity was issued", "identity", id.String(), "by", principal(ctx))
+	return cert, nil
+}
+
+// IssueService issues a service's certificate to a host that runs the service.
+func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]byte, error) {
+	p := identity.PeerFromContext(ctx)
+	if p.ID.Role != identity.Host {
+		return nil, errcode.New(errcode.Forbidden, "", "only a host is given the identity of what it runs")
+	}
+	if err := naming.CheckServiceName(name); err != nil {
+		return nil, err
+	}
+	if err := s.CheckAssigned(ctx, p.ID.Name, name); err != nil {
+		return nil, err
+	}
+	if err := s.notRevoked(ctx, identity.Service, name); err != nil {
+		return nil, err
+	}
+	id := identity.ID{TrustDomain: s.Authority.TrustDomain(), Role: identity.Service, Name: name}
+	cert, err := s.Authority.Sign(csr, id, identity.HeldBy(p.ID.Name))
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	return cert, nil
+}
+
+// Issued records that a name is in use.
+type Issued struct {
+	Role  identity.Role `json:"role"`
+	Name  string        `json:"name"`
+	At    time.Time     `json:"at"` // most recent issue
+	By    string        `json:"by,omitempty"`
+	Token string        `json:"token,omitempty"` // ID of the join token, if one was used
+	Times uint32        `json:"times"`
+}
+
+func issuedKey(role identity.Role, name string) store.Key {
+	return store.Key{Kind: service.KindIdentity, Name: string(role) + "." + name}
+}
+
+// claimName records an identity before its certificate is returned. Of concurrent claims, one
+// succeeds. A name that is in use needs reissue, unless the same join token is being retried.
+func (s *Service) claimName(ctx context.Context, id identity.ID, token string, reissue bool) error {
+	if err := s.notRevoked(ctx, id.Role, id.Name); err != nil {
+		return err
+	}
+	key := issuedKey(id.Role, id.Name)
+	rec, version, found, err := records.Get[Issued](ctx, s.Store, key.Kind, key.Name)
+	switch {
+	case err != nil:
+		return err
+	case token != "" && rec.Token == token:
+		return nil
+	case found && !reissue && token != "":
+		return nameInUse(id.Role, id.Name)
+	case found && !reissue:
+		return errcode.New(errcode.Exists,
+			"renew it where it is: fairlead identity renew FOLDER; give it to another key as well: --again; if the key is lost or stolen: fairlead identity revoke "+id.Name+", and take another name",
+			"the identity of caller %s was given already, on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "somebody"))
+	}
+	var tx records.Tx
+	tx.Check(service.KindRevoked, key.Name, 0)
+	tx.Put(key.Kind, key.Name, version, Issued{
+		Role: id.Role, Name: id.Name, At: s.Now(), By: principal(ctx), Token: token, Times: rec.Times + 1,
+	})
+	err = tx.Commit(ctx, s.Store)
+	if store.AsConflict(err) != nil {
+		return errcode.New(errcode.Conflict, "check `fairlead identity list` and try again",
+			"%s was issued or revoked by a concurrent request", id)
+	}
+	return err
+}
+
+// List returns the records of issued and revoked identities.
+func (s *Service) List(ctx context.Context) ([]Issued, []Revocation, error) {
+	issued, err := records.List[Issued](ctx, s.Store, service.KindIdentity, "")
+	if err != nil {
+		return nil, nil, err
+	}
+	revoked, err := records.List[Revocation](ctx, s.Store, service.KindRevoked, "")
+	return issued, revoked, err
+}

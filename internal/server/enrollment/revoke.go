@@ -1,0 +1,141 @@
+package enrollment
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Revocation records that an identity is permanently revoked.
+type Revocation struct {
+	Role   identity.Role `json:"role"`
+	Name   string        `json:"name"`
+	At     time.Time     `json:"at"`
+	By     string        `json:"by,omitempty"`
+	Reason string        `json:"reason,omitempty"`
+}
+
+func revokedKey(role identity.Role, name string) store.Key {
+	return store.Key{Kind: service.KindRevoked, Name: string(role) + "." + name}
+}
+
+// notRevoked says that an identity is refused, where it is.
+func (s *Service) notRevoked(ctx context.Context, role identity.Role, name string) error {
+	rec, _, found, err := records.Get[Revocation](ctx, s.Store, service.KindRevoked, revokedKey(role, name).Name)
+	if err != nil || !found {
+		return err
+	}
+	return errcode.New(errcode.Forbidden, "take another name: one that was revoked is never given again",
+		"the identity of %s %s was revoked on %s by %s", role, name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "somebody"))
+}
+
+// Revoke permanently revokes the identity named ROLE/NAME.
+func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.ID, error) {
+	const maxReason = 500
+	role, name, err := identity.ParseRevocable(subject)
+	if err != nil {
+		return identity.ID{}, errcode.Wrap(errcode.Invalid, "use ROLE/NAME; `fairlead identity revoke --help` lists the roles", err)
+	}
+	id := identity.ID{TrustDomain: s.Authority.TrustDomain(), Role: role, Name: name}
+	reason = strings.ToValidUTF8(reason[:min(len(reason), maxReason)], "")
+	return id, s.RevokeWith(ctx, role, name, reason, func(w ...store.Write) error {
+		tx := records.Tx{Apply: store.Apply{Writes: w, Essential: true}}
+		return tx.Commit(ctx, s.Store)
+	})
+}
+
+// RevokeWith passes the revocation record to commit and then enforces it. If the identity is
+// already revoked, commit receives no writes, which preserves the original author and reason.
+func (s *Service) RevokeWith(
+	ctx context.Context, role identity.Role, name, reason string, commit func(...store.Write) error,
+) error {
+	key := revokedKey(role, name)
+	if _, err := s.Store.Get(ctx, key); err == nil {
+		return commit()
+	} else if !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	rec := Revocation{Role: role, Name: name, At: s.Now(), By: principal(ctx), Reason: reason}
+	body, err := json.Marshal(rec)
+	if err != nil {
+		return fmt.Errorf("cannot encode a revocation: %w", err)
+	}
+	if err := commit(store.Write{Key: key, Any: true, Body: body}); err != nil {
+		return err
+	}
+	subject := string(role) + "/" + name
+	s.Log.Info("identity revoked", "identity", subject, "by", rec.By, "reason", reason)
+	if err := s.Refusals.Add([]string{subject}); err != nil {
+		s.Log.Warn("cannot save the local copy of the revocation list; will retry", "error", err)
+	}
+	return nil
+}
+
+// ErrRevocationsNotSaved means that all revocations are enforced, but a copy was not written.
+var ErrRevocationsNotSaved = errors.New("cannot save revocations")
+
+// SyncRevocations merges the store's revocations and this server's local copy in both directions.
+// The store lacks some after it has been restored from a backup.
+func (s *Service) SyncRevocations(ctx context.Context) error {
+	local, _ := s.Refusals.List() // before the store, so a concurrent revocation does not look lost
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindRevoked})
+	if err != nil {
+		return err
+	}
+	stored := make(map[string]bool, len(docs))
+	for _, d := range docs {
+		stored[strings.Replace(d.Name, ".", "/", 1)] = true // the key, in case the body is corrupt
+	}
+	err = s.Refusals.Add(slices.Collect(maps.Keys(stored)))
+	for _, subject := range local {
+		if stored[subject] {
+			continue
+		}
+		_, restoreErr := s.Revoke(ctx, subject, "missing from the store; recovered from control's local copy")
+		err = cmp.Or(err, restoreErr)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrRevocationsNotSaved, err)
+	}
+	return nil
+}
+
+// TrackEnforced includes a peer's revocations in Alerts until stop is called.
+func (s *Service) TrackEnforced(peer identity.Peer, subjects []string) (stop func()) {
+	s.enforcers.Store(&subjects, peer)
+	return func() { s.enforcers.Delete(&subjects) }
+}
+
+// Alerts reports revocations that a connected gateway or relay enforces and control
+// lacks, which happens when control's whole data directory is restored.
+func (s *Service) Alerts() (alerts []string) {
+	const maxListed = 10
+	for subjects, peer := range s.enforcers.Range {
+		var lost []string
+		for _, subject := range *subjects.(*[]string) {
+			role, name, err := identity.ParseRevocable(subject)
+			if err == nil && !s.Refusals.Refused(identity.ID{Role: role, Name: name}) {
+				lost = append(lost, subject)
+			}
+		}
+		if len(lost) > 0 {
+			alerts = append(alerts, fmt.Sprintf("Control lacks %d of the revocations that %s enforces, "+
+				"probably after a restore: %s. Run `fairlead identity revoke` for each.",
+				len(lost), peer, strings.Join(lost[:min(len(lost), maxListed)], ", ")))
+		}
+	}
+	slices.Sort(alerts)
+	return slices.Compact(alerts)
+}

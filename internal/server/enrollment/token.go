@@ -1,0 +1,172 @@
+package enrollment
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+const maxTokenTTL = 30 * 24 * time.Hour
+
+// CreateToken returns a single-use join token and its expiry. An empty name lets the bearer choose
+// an unused one, and a zero ttl selects the default.
+func (s *Service) CreateToken(ctx context.Context, role identity.Role, name string, ttl time.Duration) (token string, expires time.Time, err error) {
+	if !slices.Contains([]identity.Role{identity.Host, identity.Gateway, identity.Prober, identity.Relay, identity.Agent, identity.Caller}, role) {
+		return "", expires, errcode.New(errcode.Invalid, "say --role host, gateway, prober, relay, agent or caller", "role %q cannot join by a token", role)
+	}
+	if ttl < 0 || ttl > maxTokenTTL {
+		return "", expires, errcode.New(errcode.Invalid, "", "a token cannot be good for %s: give up to %s", ttl, maxTokenTTL)
+	}
+	token, rec, err := identity.MintToken(role, name, s.Authority.Fingerprint(), s.Now(), ttl, rand.Reader)
+	if err != nil {
+		return "", expires, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	if err := s.notRevoked(ctx, role, name); err != nil {
+		return "", expires, err
+	}
+	var tx records.Tx
+	tx.Put(service.KindToken, rec.ID, 0, rec)
+	return token, rec.ExpiresAt, tx.Commit(ctx, s.Store)
+}
+
+// CollectTokens deletes up to 100 tokens that expired more than a day ago.
+func (s *Service) CollectTokens(ctx context.Context) error {
+	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindToken})
+	if err != nil {
+		return err
+	}
+	var tx records.Tx
+	for _, d := range docs {
+		var rec identity.TokenRecord
+		if json.Unmarshal(d.Body, &rec) == nil && s.Now().After(rec.ExpiresAt.Add(24*time.Hour)) && len(tx.Writes) < 100 {
+			tx.Delete(d.Kind, d.Name, d.Version)
+		}
+	}
+	return tx.Commit(ctx, s.Store)
+}
+
+// Join exchanges a token for a certificate.
+func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, error) {
+	tok, err := identity.ParseToken(req.Token)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Unauthenticated, newToken, err)
+	}
+	tokens := tokenStore{s.Store}
+	rec, _, err := tokens.Token(ctx, tok.ID)
+	if err == nil {
+		err = tok.Matches(rec, s.Now()) // authenticate before revealing which names exist
+	}
+	if err != nil {
+		return nil, joinError(err)
+	}
+	name := cmp.Or(rec.Name, req.Name)
+	if err := identity.CheckName(name); err != nil {
+		return nil, joinError(err)
+	}
+	if err := s.notRevoked(ctx, rec.Role, name); err != nil {
+		return nil, err
+	}
+	if rec.Name == "" && rec.UsedKey == "" { // one that was used is good for whom it made only
+		if err := s.nameIsFree(ctx, rec.Role, req.Name); err != nil {
+			return nil, err
+		}
+	}
+	id, err := identity.Redeem(ctx, tokens, req, s.Authority.TrustDomain(), s.Now())
+	if err != nil {
+		return nil, joinError(err)
+	}
+	cert, err := s.Authority.Sign(req.CSR, id)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	if err := s.claimName(ctx, id, tok.ID, rec.Name != ""); err != nil {
+		return nil, err
+	}
+	s.Log.Info("joined by token", "identity", id.String(), "token", tok.ID)
+	return cert, nil
+}
+
+// nameIsFree refuses the name of a known member to the bearer of a token that
+// is not bound to it: whoever holds one could otherwise become any of them.
+func (s *Service) nameIsFree(ctx context.Context, role identity.Role, name string) error {
+	// A restored store may lack the record of a join, so members and subscribers count too.
+	if s.Subscribed(role, name) {
+		return nameInUse(role, name)
+	}
+	keys := []store.Key{issuedKey(role, name)}
+	if kind := memberKinds[role]; kind != "" {
+		keys = append(keys, store.Key{Kind: kind, Name: name})
+	}
+	for _, key := range keys {
+		if _, err := s.Store.Get(ctx, key); err == nil {
+			return nameInUse(role, name)
+		} else if !errors.Is(err, store.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+var memberKinds = map[identity.Role]string{
+	identity.Host:    service.KindHost,
+	identity.Gateway: service.KindGateway,
+	identity.Prober:  engine.KindProber,
+}
+
+func nameInUse(role identity.Role, name string) error {
+	return errcode.New(errcode.Exists, fmt.Sprintf("to let it join again: fairlead token create --role %s --name %s", role, name),
+		"the %s named %q is known already, and the token is not bound to that name", role, name)
+}
+
+const newToken = "make a new one: fairlead token create --role host|gateway|prober|relay|agent|caller"
+
+// joinError assigns a code to an error from redeeming a token. Store errors pass through.
+func joinError(err error) error {
+	switch {
+	case errors.Is(err, identity.ErrTokenInvalid), errors.Is(err, identity.ErrTokenExpired),
+		errors.Is(err, identity.ErrTokenUsed):
+		return errcode.Wrap(errcode.Unauthenticated, newToken, err)
+	case errors.Is(err, errTokenStore), errors.Is(err, identity.ErrTokenRace):
+		return err
+	}
+	return errcode.Wrap(errcode.Invalid, "", err)
+}
+
+var errTokenStore = errors.New("cannot access the token record")
+
+// tokenStore gives identity.Redeem access to token records.
+type tokenStore struct{ store store.Store }
+
+func (t tokenStore) Token(ctx context.Context, id string) (identity.TokenRecord, uint64, error) {
+	rec, version, found, err := records.Get[identity.TokenRecord](ctx, t.store, service.KindToken, id)
+	if err != nil {
+		err = fmt.Errorf("%w: %w", errTokenStore, err)
+	} else if !found {
+		err = fmt.Errorf("%w: none of that id is known here", identity.ErrTokenInvalid)
+	}
+	return rec, version, err
+}
+
+func (t tokenStore) UseToken(ctx context.Context, rec identity.TokenRecord, version uint64) error {
+	var tx records.Tx
+	tx.Put(service.KindToken, rec.ID, version, rec)
+	switch err := tx.Commit(ctx, t.store); {
+	case store.AsConflict(err) != nil:
+		return fmt.Errorf("%w: %w", identity.ErrTokenRace, err)
+	case err != nil:
+		return fmt.Errorf("%w: %w", errTokenStore, err)
+	}
+	return nil
+}
