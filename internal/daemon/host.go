@@ -13,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -41,15 +42,15 @@ type hostConfig struct {
 }
 
 func openHost(p *process, cfg hostConfig) (*hostRole, error) {
-	h, control := &hostRole{name: cfg.name}, &heard{}
+	h := &hostRole{name: cfg.name}
 	folder := filepath.Join(p.Data, dirHost, cfg.name)
 	var err error
 	if h.keys, err = openKeys(p, folder, identity.Host, cfg.anew); err != nil {
 		return nil, err
 	}
 	h.host, err = host.New(host.Config{
-		Name: cfg.name, Zone: cfg.zone, Dir: folder, Control: cfg.controls, DialControl: append(toControl(h.keys, cfg.controls), control.option()),
-		Identities: host.Issuing{Issue: issuer(h.keys, cfg.controls), Bundle: h.keys.Bundle}, Plane: cfg.controls,
+		Name: cfg.name, Zone: cfg.zone, Dir: folder, Control: cfg.controls, DialControl: toControl(h.keys, cfg.controls),
+		Identities: certs.Issuer{Issue: issuer(h.keys, cfg.controls), Bundle: h.keys.Bundle}, Plane: cfg.controls,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
@@ -62,7 +63,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	p.ops.Check("disk of host "+cfg.name, h.host.Health)
 	h.trust = p.newTrust(&trust{
 		role: identity.Host, name: cfg.name, keys: h.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint,
-		connected: control.connected,
+		connected: h.host.Connected,
 	})
 	return h, nil
 }

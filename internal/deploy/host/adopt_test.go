@@ -10,6 +10,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // The number of a process comes to mean another one, and after a start of the
@@ -42,13 +44,11 @@ func TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt(t *testing.T) {
 			if err := json.Unmarshal(b, &record); err != nil {
 				t.Fatal(err)
 			}
-			delete(record, "sum") // as an earlier version wrote it
+			delete(record, "sum")
 			record["pid"] = other.Process.Pid
 			same(record, host.StartOf(other.Process.Pid))
-			if b, err = json.Marshal(record); err != nil {
-				t.Fatal(err)
-			}
-			if err := os.WriteFile(file, b, 0o600); err != nil {
+			state := statedir.Dir{Root: filepath.Dir(file), WriteFile: fsutil.WriteFile}
+			if err := state.Write(filepath.Base(file), record); err != nil {
 				t.Fatal(err)
 			}
 

@@ -14,7 +14,9 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // artifacts holds executable copies by digest. A copy exists whole or not at all.
@@ -52,30 +54,23 @@ func (a *artifacts) bring(ctx context.Context, digest, path string) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil // another caller has just brought it
 	}
-	tmp, err := os.CreateTemp(a.dir, unfinished)
-	if err != nil {
-		return fmt.Errorf("cannot keep artifact %s: %w", digest, err)
-	}
-	defer os.Remove(tmp.Name()) // fails once it has its name, as it should
-	sum := sha256.New()
-	ferr := a.fetch(ctx, digest, io.MultiWriter(tmp, sum))
-	if err := errors.Join(ferr, tmp.Chmod(0o755), tmp.Sync(), tmp.Close()); err != nil {
-		return fmt.Errorf("cannot fetch artifact %s: %w", digest, err)
-	}
-	if got := "sha256:" + hex.EncodeToString(sum.Sum(nil)); got != digest {
-		return errcode.New(errcode.Unavailable, "", "cannot use artifact %s: what came is %s", digest, got)
-	}
-	if err := os.Rename(tmp.Name(), path); err != nil {
-		return fmt.Errorf("cannot keep artifact %s: %w", digest, err)
-	}
-	return syncDir(a.dir)
+	return fsutil.Write(path, func(f *os.File) error {
+		sum := sha256.New()
+		if err := a.fetch(ctx, digest, io.MultiWriter(f, sum)); err != nil {
+			return fmt.Errorf("cannot fetch artifact %s: %w", digest, err)
+		}
+		if got := "sha256:" + hex.EncodeToString(sum.Sum(nil)); got != digest {
+			return errcode.New(errcode.Unavailable, "", "artifact %s was received with digest %s", digest, got)
+		}
+		return f.Chmod(0o755)
+	})
 }
 
 // collect removes what is not in use and was not used since before.
 func (a *artifacts) collect(inUse map[string]bool, before time.Time) error {
 	entries, err := os.ReadDir(a.dir)
 	if err != nil {
-		return ignoreMissing(err)
+		return fsutil.IgnoreNotExist(err)
 	}
 	var errs []error
 	for _, e := range entries {
@@ -83,7 +78,7 @@ func (a *artifacts) collect(inUse map[string]bool, before time.Time) error {
 		if err != nil || e.IsDir() || inUse["sha256:"+e.Name()] || st.ModTime().After(before) {
 			continue
 		}
-		errs = append(errs, ignoreMissing(os.Remove(filepath.Join(a.dir, e.Name()))))
+		errs = append(errs, fsutil.IgnoreNotExist(os.Remove(filepath.Join(a.dir, e.Name()))))
 	}
 	return errors.Join(errs...)
 }
@@ -91,7 +86,7 @@ func (a *artifacts) collect(inUse map[string]bool, before time.Time) error {
 // copyForUser puts an artifact where another user can run it.
 func copyForUser(path, base string) (string, error) {
 	to := filepath.Join(base, "program")
-	if err := copyFrom(path, to, 0); err != nil {
+	if err := statedir.CopyFile(path, to, 0); err != nil {
 		return "", fmt.Errorf("cannot copy an artifact: %w", err)
 	}
 	if err := os.Chmod(to, 0o755); err != nil {

@@ -1,7 +1,7 @@
 package host
 
 import (
-	"context"
+	"cmp"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -12,6 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -37,7 +39,7 @@ type Config struct {
 	// means DialControl's. It is asked at each dial.
 	DialGateway func(gateway string) []grpc.DialOption
 	// Identities of the services that run here.
-	Identities Issuing
+	Identities certs.Issuer
 	// Plane are the addresses that instances hold views from; none are not told.
 	Plane []string
 	// Library that is told to the leader, for people; may be empty.
@@ -111,7 +113,7 @@ func (t Timing) withDefaults() Timing {
 }
 
 func (c Config) withDefaults() (Config, error) {
-	if !safeName.MatchString(c.Name) {
+	if !statedir.SafeName.MatchString(c.Name) {
 		return c, errcode.New(errcode.Invalid, "", "cannot make host %q: the name is not letters, digits, dots, dashes and underscores", c.Name)
 	}
 	if c.Dir == "" {
@@ -121,14 +123,14 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Dir, err = filepath.Abs(c.Dir); err != nil {
 		return c, fmt.Errorf("cannot make host %q: %w", c.Name, err)
 	}
-	setDefault(&c.Zone, "default")
-	setDefault(&c.Advertise, netip.MustParseAddr("127.0.0.1"))
-	setDefault(&c.PortFirst, 20000)
-	setDefault(&c.PortLast, 31999)
-	setDefault(&c.PortDir, "/tmp/fairlead-ports")
-	setDefault(&c.Path, os.Getenv("PATH"))
-	setDefault(&c.Path, "/usr/local/bin:/usr/bin:/bin")
-	setDefault(&c.LogMax, 8<<20)
+	c.Zone = cmp.Or(c.Zone, "default")
+	c.Advertise = cmp.Or(c.Advertise, netip.MustParseAddr("127.0.0.1"))
+	c.PortFirst = cmp.Or(c.PortFirst, 20000)
+	c.PortLast = cmp.Or(c.PortLast, 31999)
+	c.PortDir = cmp.Or(c.PortDir, "/tmp/fairlead-ports")
+	c.Path = cmp.Or(c.Path, os.Getenv("PATH"))
+	c.Path = cmp.Or(c.Path, "/usr/local/bin:/usr/bin:/bin")
+	c.LogMax = cmp.Or(c.LogMax, 8<<20)
 	c.Timing = c.Timing.withDefaults()
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -143,23 +145,4 @@ func (c Config) withDefaults() (Config, error) {
 		return c, errcode.New(errcode.Invalid, "", "cannot make host %q: ports %d to %d are no range", c.Name, c.PortFirst, c.PortLast)
 	}
 	return c, nil
-}
-
-func setDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
-}
-
-// sleep waits for d or for ctx to end, and says which: true means d passed.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -1,31 +1,43 @@
 package host
 
 import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"google.golang.org/grpc"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // Doors for tests that drive a host without a control plane.
 
-func (h *Host) Assign(a service.Assignment) error { return h.assign(a) }
-func (h *Host) Stop(s service.Stop) error         { return h.stop(s) }
-func (h *Host) Reports() []*pb.InstanceReport     { return h.fullReport().GetInstances() }
+func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a) }
+func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stop(s) }
+func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.fullReport().GetInstances() }
+
 func (h *Host) TakeGateways(l *pb.GatewayList) error {
-	return h.takeGateways(l)
+	return h.control.applyGateways(l)
 }
 
 // Obey obeys commands as those of one stream are, and gives what is said, in order.
 func (h *Host) Obey(commands ...*pb.HostCommand) []*pb.AttachRequest {
 	said := &hearer{}
-	s := &session{h: h, ctx: h.ctx, cancel: func() {}, stream: said, lanes: map[string][]*pb.HostCommand{}}
+	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: said, lanes: map[string][]*pb.HostCommand{}}
 	for _, c := range commands {
 		s.serve(laneOf(c), c)
 	}
@@ -43,55 +55,23 @@ func (l *hearer) Send(m *pb.AttachRequest) error {
 }
 
 func (h *Host) Held(instance string) int {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.ledger.held(instance)
+	n, _ := h.credits.Held(instance)
+	return n
 }
 
-// Reclaim looks once at what a gateway's process left, where that has ended, and
-// says whether there is more.
-func (h *Host) Reclaim(gateway string) bool {
-	h.mu.Lock()
-	p := h.processes[gateway]
-	h.mu.Unlock()
-	return h.Ended(gateway) && h.reclaim(gateway, p)
-}
-
-// Ended says that the process of a gateway was held, and has ended.
-func (h *Host) Ended(gateway string) bool {
-	h.mu.Lock()
-	p := h.processes[gateway]
-	h.mu.Unlock()
-	if p == nil {
-		return false
-	}
-	proc, err := readProc(p.pid)
-	return err != nil || proc.ended()
-}
-
-// Holds says that a process would be taken for a gateway's.
-func (h *Host) Holds(p *pb.GatewayProcess) bool {
-	held := h.holdGateway(p)
-	if held == nil {
-		return false
-	}
-	held.close()
-	return true
-}
-
-// PortHeld says that the port of an instance does not rest yet.
+// PortHeld reports whether the port is allocated and its reuse delay has not begun.
 func (h *Host) PortHeld(port int) bool {
-	held := false
-	_ = h.ports.edit(port, func(e *portEntry) bool {
-		held = e.Holder != "" && e.Until.IsZero()
-		return false
-	})
-	return held
+	var e struct {
+		Holder string
+		Until  time.Time
+	}
+	b, _ := os.ReadFile(filepath.Join(h.cfg.PortDir, strconv.Itoa(port)))
+	return json.Unmarshal(b, &e) == nil && e.Holder != "" && e.Until.IsZero()
 }
 
 // OnDisk is what a host's folder records of its processes, oldest first.
 func OnDisk(dir string) []record {
-	all, _, err := readAll[record](&folder{dir: dir}, dirInstances, slog.New(slog.DiscardHandler))
+	all, _, err := statedir.ReadAll[record](&statedir.Dir{Root: dir, Log: slog.New(slog.DiscardHandler)}, dirInstances)
 	if err != nil {
 		return nil
 	}
@@ -108,10 +88,10 @@ func OnDisk(dir string) []record {
 // Carriers are the processes that carry an instance's identity, besides zombies.
 func Carriers(instance string) []int {
 	var out []int
-	all, _ := allProcs()
+	all, _ := process.Discover()
 	for _, p := range all {
-		if id, ok := environOf(p.pid, envInstance); ok && id == instance && !p.ended() {
-			out = append(out, p.pid)
+		if p.Env[process.EnvInstance] == instance {
+			out = append(out, p.PID)
 		}
 	}
 	return out
@@ -120,10 +100,10 @@ func Carriers(instance string) []int {
 // Zombies are ended processes of this one that nobody waited for.
 func Zombies(parent int) []int {
 	var out []int
-	all, _ := allProcs()
+	all, _ := process.List()
 	for _, p := range all {
-		if p.state == 'Z' && p.parent == parent {
-			out = append(out, p.pid)
+		if p.State == 'Z' && p.Parent == parent {
+			out = append(out, p.PID)
 		}
 	}
 	return out
@@ -142,44 +122,50 @@ func Backoffs(lived ...time.Duration) []time.Duration {
 }
 
 // Refuses is why the host takes no more instances, as control is told.
-func (h *Host) Refuses() string { return h.room().GetRefuses() }
+func (h *Host) Refuses() string { return h.control.room().GetRefuses() }
 
-func (h *Host) Marker() string { return h.folder.marker }
+func (h *Host) Marker() string { return h.launcher.marker }
 
 func (h *Host) Running() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.running
+	h.supervisor.mu.Lock()
+	defer h.supervisor.mu.Unlock()
+	return h.supervisor.running
 }
 
 // CarriedMarker is the host's identity in the environment of a process.
 func CarriedMarker(pid int) string {
-	marker, _ := environOf(pid, envHost)
-	return marker
+	all, _ := process.Discover()
+	for _, p := range all {
+		if p.PID == pid {
+			return p.Env[process.EnvHost]
+		}
+	}
+	return ""
 }
 
 // FullDisk has the host's records meet a disk that is full but for what the
 // ballast gives up, until the returned function makes room. The host does not run yet.
 func (h *Host) FullDisk() (makeRoom func()) {
 	var room atomic.Bool
-	h.folder.ballast.room = func(f *os.File) (int64, error) {
+	freeSpace := h.dir.Ballast.FreeSpace
+	h.dir.Ballast.FreeSpace = func(f *os.File) (int64, error) {
 		if room.Load() {
-			return roomBy(f)
+			return freeSpace(f)
 		}
 		return 0, nil
 	}
-	h.folder.replace = func(path string, b []byte) error {
-		if st, err := os.Stat(h.folder.ballast.path); !room.Load() && err == nil && st.Size() > ballastSize-ballastStep {
+	h.dir.WriteFile = func(path string, b []byte) error {
+		if st, err := os.Stat(h.dir.Path("ballast")); !room.Load() && err == nil && st.Size() >= 1<<20 {
 			return &os.PathError{Op: "write", Path: path, Err: syscall.ENOSPC}
 		}
-		return replaceFile(path, b)
+		return fsutil.WriteFile(path, b)
 	}
 	return func() { room.Store(true) }
 }
 
 // Ballast is the room that the host has taken, in bytes.
 func (h *Host) Ballast() int64 {
-	st, err := os.Stat(h.folder.ballast.path)
+	st, err := os.Stat(h.dir.Path("ballast"))
 	if err != nil {
 		return 0
 	}
@@ -188,24 +174,46 @@ func (h *Host) Ballast() int64 {
 
 // Remembers says that a process is known as a descendant of an instance.
 func (h *Host) Remembers(instance string, pid int) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	in := h.instances[instance]
-	return in != nil && in.kin[pid] != 0
+	h.supervisor.mu.Lock()
+	defer h.supervisor.mu.Unlock()
+	in := h.supervisor.instances[instance]
+	return in != nil && in.proc.Descendants()[pid] != 0
 }
 
 // Ended says that a process is at most a zombie.
 func Ended(pid int) bool {
-	p, err := readProc(pid)
-	return err != nil || p.ended()
+	p, err := process.Stat(pid)
+	return err != nil || p.Exited()
 }
 
 // StartOf is when the process began, as the kernel counts; zero where there is none.
 func StartOf(pid int) uint64 {
-	p, _ := readProc(pid)
-	return p.start
+	p, _ := process.Stat(pid)
+	return p.Start
 }
 
 func (h *Host) Logs(o *pb.LogOrder) ([]*pb.LogLine, error) {
-	return h.newLines(o, map[string]*reader{})
+	var sink logSink
+	err := h.control.logs.Send(h.ctx, &sink, o)
+	return sink.lines, cmp.Or(err, sink.err)
 }
+
+type logSink struct {
+	pb.HostControlServiceClient
+	grpc.ClientStream
+	lines []*pb.LogLine
+	err   error
+}
+
+func (s *logSink) SendLog(context.Context, ...grpc.CallOption) (pb.HostControlService_SendLogClient, error) {
+	return s, nil
+}
+
+func (s *logSink) Send(m *pb.SendLogRequest) error {
+	if s.lines = append(s.lines, m.GetLines()...); m.GetError() != "" {
+		s.err = errors.New(m.GetError())
+	}
+	return nil
+}
+
+func (s *logSink) CloseAndRecv() (*pb.SendLogResponse, error) { return nil, nil }

@@ -16,7 +16,7 @@ func TestLogs_FailedRevisionRemainsReadableAfterHostRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.await(t, "a restart", func(i *pb.InstanceReport) bool { return i.GetRestarts() > 0 })
-	if err := r.Stop(service.Stop{Slot: a.Slot, KeepLogs: true}); err != nil {
+	if err := r.Stop(service.Stop{Slot: a.Slot, Minted: a.Minted, KeepLogs: true}); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "the slot is empty", func() bool { return len(r.Reports()) == 0 })

@@ -2,9 +2,10 @@ package host
 
 import (
 	"errors"
-	"log/slog"
 	"slices"
+	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -76,13 +77,13 @@ func refuse(e, kept view.Epoch) error {
 // flipped byte must neither let a leader in that was deposed nor keep the
 // present one out. One damaged copy is put aside and the other believed; of two
 // of one incarnation the higher is. Without a whole copy nobody can be judged.
-func loadFence(f *folder, log *slog.Logger) (Fence, error) {
-	copies, err := readTwice[Fence](f, fileFence, log)
+func loadFence(f *statedir.Dir) (Fence, error) {
+	copies, err := statedir.ReadTwice[Fence](f, fileFence)
 	switch {
-	case errors.Is(err, errDamaged):
+	case errors.Is(err, statedir.ErrCorrupt):
 		return Fence{}, errcode.New(errcode.NeedsOperator,
 			"the epochs that this host obeyed are unknown: remove both files to obey the present leader",
-			"cannot trust this host's folder: both %s and %s are damaged: %w", f.path(fileFence), f.path(copyOf(fileFence)), err)
+			"cannot trust this host's folder: both %s and %s are damaged: %w", f.Path(fileFence), f.Path(statedir.CopyOf(fileFence)), err)
 	case err != nil || len(copies) == 0:
 		return Fence{}, err
 	case len(copies) == 2 && copies[1].Kept.Against(copies[0].Kept) == view.Newer:
@@ -90,4 +91,35 @@ func loadFence(f *folder, log *slog.Logger) (Fence, error) {
 	default:
 		return copies[0], nil
 	}
+}
+
+// storedFence is a Fence that survives restarts. It is safe for concurrent use.
+type storedFence struct {
+	dir   *statedir.Dir
+	mu    sync.Mutex
+	fence Fence
+}
+
+// admit judges an epoch; one that is accepted is on disk when it returns nil.
+func (f *storedFence) admit(e view.Epoch) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	v, err := f.fence.Judge(e)
+	if err != nil || !v.Changed {
+		return err
+	}
+	if err := f.dir.WriteTwice(fileFence, v.Fence); err != nil {
+		return err
+	}
+	if v.Foreign {
+		f.dir.Log.Warn("another incarnation of the store leads from now on", "before", f.fence.Kept.String(), "now", e.String())
+	}
+	f.fence = v.Fence
+	return nil
+}
+
+func (f *storedFence) kept() view.Epoch {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.fence.Kept
 }

@@ -2,14 +2,21 @@ package host_test
 
 import (
 	"bufio"
+	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -71,9 +78,12 @@ func awayOf(in *pb.InstanceReport) map[string]int {
 
 func TestTheCreditsOfAGatewayWhoseProcessHasEndedReturnOnceItsConnectionsAreClosed(t *testing.T) {
 	one, two := startGateway(t, "one"), startGateway(t, "two")
-	process := standIn(t)
-	one.process = machine(t, process.Process.Pid)
-	r := start(t)
+	peer := standIn(t)
+	one.process = machine(t, peer.Process.Pid)
+	var postponed logWatcher
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
+		c.Logger = slog.New(slog.NewTextHandler(&postponed, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	})
 	r.know(t, one, two)
 	tmpl := hosttest.TemplateOf(hosttest.Keeps)
 	tmpl.Concurrency = 10
@@ -86,16 +96,17 @@ func TestTheCreditsOfAGatewayWhoseProcessHasEndedReturnOnceItsConnectionsAreClos
 	one.stop(t) // silence: the process may lease
 	r.await(t, "report of what is missing", func(in *pb.InstanceReport) bool { return awayOf(in)["one"] == 5 })
 	two.send(t, &pb.PollResponse{Message: &pb.PollResponse_Demand{Demand: &pb.Demand{Group: "hello-00001", Waiting: 9}}})
-	if r.Ended("one") || r.Held(id) != 10 || two.owns(id) != 5 {
+	if r.Held(id) != 10 || two.owns(id) != 5 {
 		t.Fatalf("%d are held, of which two has %d, though one lives", r.Held(id), two.owns(id))
 	}
 
 	if err := lease.Close(); err != nil { // as the kernel does before the end of a process is seen
 		t.Fatal(err)
 	}
-	kill(t, process)
-	until(t, "its end is seen", func() bool { return r.Ended("one") })
-	until(t, "the instance is told of the end of the connection", func() bool { return r.Reclaim("one") })
+	addr := netip.MustParseAddrPort(in.GetAddress())
+	until(t, "the connection is half closed", func() bool { return process.HasHalfClosedConnection(addr) })
+	kill(t, peer)
+	until(t, "reclaiming is postponed", postponed.Load)
 	if n := two.owns(id); n != 5 {
 		t.Fatalf("two has %d while the instance may work for one", n)
 	}
@@ -105,20 +116,26 @@ func TestTheCreditsOfAGatewayWhoseProcessHasEndedReturnOnceItsConnectionsAreClos
 }
 
 func TestAProcessOfAnotherMachineOrNamespaceIsNotTakenForAGateways(t *testing.T) {
-	process := standIn(t)
-	r := start(t)
+	peer := standIn(t)
+	holds := func(p *pb.GatewayProcess) bool {
+		h := process.OpenPeer(p.GetBoot(), p.GetNamespace(), int(p.GetPid()))
+		if h != nil {
+			h.Close()
+		}
+		return h != nil
+	}
 	for name, change := range map[string]func(*pb.GatewayProcess){
 		"another boot":      func(p *pb.GatewayProcess) { p.Boot = "another" },
 		"another namespace": func(p *pb.GatewayProcess) { p.Namespace = "pid:[1]" },
 		"no namespace":      func(p *pb.GatewayProcess) { p.Namespace = "" },
 		"no number":         func(p *pb.GatewayProcess) { p.Pid = 0 },
 	} {
-		p := machine(t, process.Process.Pid)
-		if change(p); r.Holds(p) {
+		p := machine(t, peer.Process.Pid)
+		if change(p); holds(p) {
 			t.Errorf("%s: it is held", name)
 		}
 	}
-	if !r.Holds(machine(t, process.Process.Pid)) {
+	if !holds(machine(t, peer.Process.Pid)) {
 		t.Error("one that is here is not held")
 	}
 }
@@ -139,7 +156,19 @@ func TestANewProcessOfAGatewayIsNotChargedWithTheEndOfTheOneBefore(t *testing.T)
 	g.listen(t, g.addr)
 	until(t, "all credits are granted anew", func() bool { return g.owns(id) == 10 })
 	kill(t, before)
-	if r.Reclaim("one"); r.Ended("one") || r.Held(id) != 10 {
-		t.Errorf("%d are held, and its end is said to be %v", r.Held(id), r.Ended("one"))
+	// Give a wrong reclaim time to happen; a slow machine cannot make this fail.
+	time.Sleep(200 * time.Millisecond)
+	if r.Held(id) != 10 || g.owns(id) != 10 {
+		t.Errorf("%d credits are held and the gateway has %d, want 10", r.Held(id), g.owns(id))
 	}
+}
+
+// logWatcher becomes true when the host logs that it postponed reclaiming credits.
+type logWatcher struct{ atomic.Bool }
+
+func (w *logWatcher) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "reason=half-closed-connection") {
+		w.Store(true)
+	}
+	return len(line), nil
 }

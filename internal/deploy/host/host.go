@@ -1,188 +1,187 @@
+// Package host implements the host role. The supervisor keeps the assigned slots running, the
+// launcher starts their processes, and the control client exchanges commands and reports with the
+// leader. Assignments are on disk, so instances survive both a control-plane outage and a crash of
+// the host process. Start with [Host].
 package host
 
 import (
+	"cmp"
 	"context"
 	"hash/maphash"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// Host is one host role. It is made by New, which locks its folder, and runs
-// once.
+// diskCheckInterval is how often logs are rotated and the ballast is refilled.
+const diskCheckInterval = 250 * time.Millisecond
+
+// Host connects the components of the host role, and starts and stops them in order.
 type Host struct {
-	cfg       Config
-	log       *slog.Logger
-	folder    *folder
-	ports     *ports
-	artifacts *artifacts
-	words     *words
-	lent      *identities
-	boot      string
-	session   string // of this process, told to control and gateways
-	leader    atomic.Pointer[grpc.ClientConn]
-	relays    atomic.Pointer[[]string] // as control told them last; nil: it never did
-	departure departure
+	cfg          Config
+	log          *slog.Logger
+	dir          *statedir.Dir
+	supervisor   *supervisor
+	launcher     *launcher
+	credits      *credits.Broker
+	control      *controlClient
+	damagedSlots map[string]bool // slots whose records were corrupt at startup
 
-	fenceMu sync.Mutex
-	fence   Fence
-
-	// stripes order what is written of one slot; never locked under mu.
-	stripes [64]sync.Mutex
-	seed    maphash.Seed
-	// endingsMu orders writes of the endings; never locked under mu.
-	endingsMu sync.Mutex
-
-	ctx     context.Context // ends when the host lets go of everything
+	ctx     context.Context // outlives Run's context, because draining needs the streams
 	cancel  context.CancelFunc
-	life    sync.WaitGroup // of all goroutines but the keepers
-	keepers sync.WaitGroup // of the slots
-
-	mu        sync.Mutex
-	running   bool // slots are kept
-	closing   bool
-	slots     map[string]*slot     // :: slot → slot
-	retired   uint64               // instances withdrawn so far
-	instances map[string]*instance // :: instance → instance
-	ledger    *ledger
-	links     map[string]*link   // :: gateway name → link
-	processes map[string]*handle // :: gateway name → its process, where that can be held
-	endings   map[string]*ending // :: instance → its end, not yet acknowledged by all
-	outgoing  outgoing
-	gateways  map[string]string // :: gateway name → poll address, as known when the host was made
-	// damagedSlots are those whose record was put aside; used by the adoption only.
-	damagedSlots map[string]bool // :: slot
-	chores       chan struct{}   // holds one when endings are to be settled
+	workers sync.WaitGroup
 }
 
-// New locks the host's folder and reads what it was assigned. A folder that
-// another process holds is [fault.Conflict].
+// New locks the host's directory and loads its assignments. It returns [errcode.Conflict] if
+// another process holds the lock.
 func New(cfg Config) (*Host, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{
-		cfg: cfg, log: cfg.Logger.With("host", cfg.Name), session: mint(cfg.Now), seed: maphash.MakeSeed(),
-		slots: map[string]*slot{}, instances: map[string]*instance{}, ledger: newLedger(),
-		links: map[string]*link{}, processes: map[string]*handle{}, endings: map[string]*ending{}, outgoing: newOutgoing(), chores: make(chan struct{}, 1),
-		departure: newDeparture(),
-	}
-	h.lent = &identities{h: h}
-	if h.boot, err = bootID(); err != nil {
-		return nil, err
-	}
-	if h.folder, err = openFolder(cfg.Dir, h.log); err != nil {
-		return nil, err
-	}
-	if err := h.load(); err != nil {
-		h.words.close()
-		h.folder.close()
+	h := &Host{cfg: cfg, log: cfg.Logger.With("host", cfg.Name)}
+	if h.dir, err = openStateDir(cfg.Dir, h.log); err != nil {
 		return nil, err
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
+	if err := h.assemble(cfg); err != nil {
+		h.cancel()
+		h.dir.Close()
+		return nil, err
+	}
 	return h, nil
 }
 
-// load reads the records that do not depend on what runs.
-func (h *Host) load() error {
-	var err error
-	if h.ports, err = openPorts(h.cfg); err != nil {
+func (h *Host) assemble(cfg Config) error {
+	registry := &ports.Registry{
+		Dir: cfg.PortDir, Holder: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
+		Now: cfg.Now, ReuseDelay: cfg.Timing.PortRest,
+	}
+	boot, bootErr := process.BootID()
+	marker, markerErr := loadMarker(h.dir)
+	fence, fenceErr := loadFence(h.dir)
+	slots, damaged, err := statedir.ReadAll[slotRecord](h.dir, dirSlots)
+	if err := cmp.Or(bootErr, markerErr, registry.Init(), fenceErr, err); err != nil {
 		return err
 	}
-	setDefault(&h.cfg.UserDir, "/var/tmp/fairlead-"+h.folder.marker)
-	h.artifacts = &artifacts{dir: h.folder.path(dirArtifacts), fetch: h.fetchArtifact}
-	if h.words, err = openWords(h); err != nil {
-		return err
+	cfg.UserDir = cmp.Or(cfg.UserDir, "/var/tmp/fairlead-"+marker)
+	session := newID(cfg.Now())
+
+	l := &launcher{cfg: cfg, dir: h.dir, marker: marker, relays: &relayList{dir: h.dir, servers: cfg.Plane}}
+	l.relays.load()
+	sv := &supervisor{
+		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, boot: boot, ctx: h.ctx,
+		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
+		outgoing: newOutgoing(),
 	}
-	if h.fence, err = loadFence(h.folder, h.log); err != nil {
-		return err
+	for name, r := range slots {
+		sv.slots[name] = newSlot(r)
 	}
-	slots, damaged, err := readAll[slotRecord](h.folder, dirSlots, h.log)
+	sv.credits, err = credits.Open(h.ctx, credits.Config{
+		Hello: &pb.PollHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
+		Dial:  cfg.DialGateway, Redial: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
+		ReleasePort: registry.Release, OnChange: sv.reportAll,
+	})
 	if err != nil {
 		return err
 	}
-	h.damagedSlots = damaged
-	if h.gateways, err = h.loadGateways(); err != nil {
-		return err
+	h.supervisor, h.launcher, h.credits, h.damagedSlots = sv, l, sv.credits, damaged
+	h.control = &controlClient{
+		cfg: cfg, log: h.log, ctx: h.ctx, session: session, dir: h.dir,
+		fence: storedFence{dir: h.dir, fence: fence}, departure: newDeparture(),
+		slots: sv, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
+		logs: logs.Sender{Current: sv.logSources, Retained: logs.Retained(h.dir.Path(dirFailedLogs))},
 	}
-	h.loadRelays()
-	for _, r := range slots {
-		h.slots[r.Assignment.Slot] = newSlot(r)
-	}
-	return h.loadEndings()
+	l.artifacts = &artifacts{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
+	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Log: h.log}
+	l.selfReports, err = selfreport.Open(h.dir, sv, cfg.Metrics) // last, because it opens a listener
+	return err
 }
 
-// Run adopts what runs already, keeps the assigned slots running and speaks
-// with control and gateways until ctx ends; then it has others take what runs,
-// for as long as is configured, and drains and stops the rest, or leaves all of
-// it running when so configured. Assignments stay on disk.
+// Health returns [errcode.Exhausted] while the host's disk is full.
+func (h *Host) Health() error { return h.dir.Health() }
+
+// Connected reports whether the host has a session with the control-plane leader.
+func (h *Host) Connected() bool { return h.control.connected() }
+
+// Run adopts running instances and supervises the assigned slots until ctx is done. Unless
+// KeepInstances is set, it then waits for other hosts to take over, and drains and stops the
+// remaining instances. Assignments stay on disk. Run may be called only once.
 func (h *Host) Run(ctx context.Context) error {
-	defer h.folder.close()
-	defer h.words.close()
-	defer h.life.Wait()
+	defer h.dir.Close()
+	defer h.launcher.selfReports.Close()
+	defer h.credits.Wait()
+	defer h.supervisor.workers.Wait()
+	defer h.workers.Wait()
 	defer h.cancel()
-	// Adoption needs the known gateways: each may hold credits of what lives on.
-	h.mu.Lock()
-	h.ledger.know(slices.Sorted(maps.Keys(h.gateways)))
-	h.mu.Unlock()
-	if err := h.adopt(); err != nil {
+	if err := h.supervisor.adopt(h.damagedSlots); err != nil {
 		return err
 	}
-	h.follow(h.gateways)
-	h.mu.Lock()
-	h.running = true
-	for _, s := range h.slots {
-		h.keepers.Go(func() { h.keep(s) })
-	}
-	h.mu.Unlock()
-	h.life.Go(func() {
-		defer close(h.departure.detached)
-		h.attach()
-	})
-	h.life.Go(h.words.serve)
-	h.life.Go(h.houseKeep)
-	h.life.Go(h.lent.keep)
+	h.credits.Start()
+	h.supervisor.startSlots()
+	h.workers.Go(h.control.attach)
+	h.workers.Go(func() { h.launcher.selfReports.Serve(h.ctx) })
+	h.startMaintenance()
 	<-ctx.Done()
 	if !h.cfg.KeepInstances {
-		h.leave()
-		h.shutDown()
-		h.tellStopped()
+		h.control.leave()
+		h.supervisor.shutDown()
+		h.flushExits()
+		h.control.tellStopped()
 	}
 	h.cancel()
-	h.keepers.Wait()
-	return h.saveEndings()
+	h.supervisor.keepers.Wait()
+	return h.credits.SaveExits()
 }
 
-// shutDown retires every instance. Streams go on meanwhile, since gateways are
-// to acknowledge.
-func (h *Host) shutDown() {
-	h.mu.Lock()
-	h.closing = true
-	for _, s := range h.slots {
-		s.stir()
-	}
-	h.mu.Unlock()
-	h.keepers.Wait()
-	for deadline := time.Now().Add(time.Second); !h.farewellSaid() && time.Now().Before(deadline); {
-		time.Sleep(gather)
-	}
-}
-
-// farewellSaid: who is connected knows the ends of all instances. Others are
-// told when the host runs again.
-func (h *Host) farewellSaid() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, e := range h.endings {
-		if slices.ContainsFunc(e.Waiting, func(n string) bool { return h.links[n] != nil && h.links[n].connected }) {
-			return false
+// flushExits waits briefly for connected peers to learn that the instances have exited. Other peers
+// learn it when the host next starts.
+func (h *Host) flushExits() {
+	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(gather) {
+		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported()) {
+			return
 		}
 	}
-	return h.leader.Load() == nil || len(h.outgoing.gone) == 0
+}
+
+func (h *Host) startMaintenance() {
+	every := func(interval time.Duration, task func()) {
+		h.workers.Go(func() {
+			for retry.Sleep(h.ctx, interval) {
+				task()
+			}
+		})
+	}
+	timing := h.cfg.Timing
+	every(timing.Look, h.supervisor.trackDescendants)
+	every(diskCheckInterval, func() {
+		for _, in := range h.supervisor.runningInstances() {
+			if err := in.output.Rotate(); err != nil {
+				h.log.Error("output is not rotated", "instance", in.rec.ID, "error", err)
+			}
+		}
+		h.dir.Ballast.Refill()
+	})
+	every(min(time.Minute, timing.KeepArtifact), func() {
+		_, digests := h.supervisor.inUse()
+		if err := h.launcher.artifacts.collect(digests, time.Now().Add(-timing.KeepArtifact)); err != nil {
+			h.log.Error("cannot collect artifacts", "error", err)
+		}
+	})
+	if h.launcher.certs.Enabled() {
+		every(timing.Identities, func() {
+			services, _ := h.supervisor.inUse()
+			h.launcher.certs.Refresh(h.ctx, services)
+		})
+	}
 }

@@ -12,6 +12,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -77,7 +78,7 @@ func (r *room) lentTo(t *testing.T, in *pb.InstanceReport) *credential.Folder {
 func TestInstancesRunWithoutAnIdentityUntilOneIsIssuedAndHaveItFromTheHostsDiskAfterwards(t *testing.T) {
 	control := &issuer{away: true, authority: newAuthority(t, 0)}
 	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
-		c.Identities = host.Issuing{Issue: control.issue, Bundle: control.bundle}
+		c.Identities = certs.Issuer{Issue: control.issue, Bundle: control.bundle}
 		c.Plane, c.Zone, c.Timing.Identities = []string{"a:1", "b:2"}, "north", 10*time.Millisecond
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))
@@ -109,7 +110,7 @@ func TestInstancesRunWithoutAnIdentityUntilOneIsIssuedAndHaveItFromTheHostsDiskA
 func TestAHostReplacesWhatIsDueOrOfAnotherAuthorityInEveryInstance(t *testing.T) {
 	control := &issuer{authority: newAuthority(t, 3*time.Minute)} // due from the start: a certificate begins five minutes early
 	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
-		c.Identities = host.Issuing{Issue: control.issue, Bundle: control.bundle}
+		c.Identities = certs.Issuer{Issue: control.issue, Bundle: control.bundle}
 		c.Timing.Identities = 10 * time.Millisecond
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))

@@ -1,15 +1,14 @@
 package host
 
 import (
-	"context"
-	"fmt"
 	"net/netip"
-	"os"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -21,22 +20,20 @@ import (
 // One that was live and listens no longer is starting again, and draining once
 // it has been deaf for too long.
 //
-// Fields below mu of the host are read and written under it; the others do not
+// Fields below mu of the supervisor are read and written under it; the others do not
 // change once the instance is known.
 type instance struct {
 	rec     record
 	addr    netip.AddrPort
-	journal *journal
+	output  *logs.File
 	adopted bool
-	leader  *handle     // nil when it never started
-	child   *os.Process // nil when adopted: it cannot be waited for
+	proc    *process.Tree // nil if it never started
 	poke    chan struct{}
 	gone    chan struct{} // closed when the process and its whole session have ended
-	halted  int           // looks in a row at which its process was stopped; the looker's own
 
 	renewedToken atomic.Pointer[string] // replaces the token in rec
 
-	// Under the host's mu:
+	// Under supervisor.mu:
 	state  workload.InstanceState
 	status string // how it ended
 	before string // how the process before it in its slot ended; empty when there was none
@@ -44,39 +41,20 @@ type instance struct {
 	linesBefore []string
 	detail      string
 	lastLines   []string
-	word        workload.Word  // what it says about itself
-	liveSince   time.Time      // zero means not live
-	lived       time.Duration  // how long it was live the last time
-	heard       time.Time      // when it was last seen to listen at its address
-	deaf        bool           // it no longer listens, and is to be replaced
-	kin         map[int]uint64 // :: pid → start of its descendants; replaced, never changed
-	held        *ownSocket
-	hostError   bool // the host, rather than the release, caused the launch to fail
+	word        workload.Word // what it says about itself
+	liveSince   time.Time     // zero means not live
+	lived       time.Duration // how long it was live the last time
+	heard       time.Time     // when it was last seen to listen at its address
+	deaf        bool          // it no longer listens, and is to be replaced
+	hostError   bool          // the host, rather than the release, caused the launch to fail
 	wasLive     bool
 	retiring    bool
-	retired     uint64          // in which order it was withdrawn; 0 is not yet
-	withdrawn   map[string]bool // :: gateway that acknowledged the withdrawal
-	changed     chan struct{}   // closed at each change that a retirement waits for
-}
-
-func (h *Host) newInstance(r record) *instance {
-	return &instance{
-		rec: r, addr: netip.AddrPortFrom(h.cfg.Advertise, uint16(r.Port)),
-		journal: &journal{path: h.folder.path(dirLogs, r.ID+".log"), max: h.cfg.LogMax},
-		poke:    make(chan struct{}, 1), gone: make(chan struct{}),
-		state: workload.InstanceStarting, withdrawn: map[string]bool{}, changed: make(chan struct{}),
-	}
+	retired     uint64 // in which order it was withdrawn; 0 is not yet
 }
 
 func (in *instance) slot() string { return in.rec.Assignment.Slot }
 
 func (in *instance) runs() bool { return in.state != workload.InstanceExited }
-
-// stirLocked wakes a retirement that waits.
-func (in *instance) stirLocked() {
-	close(in.changed)
-	in.changed = make(chan struct{})
-}
 
 // lookNow has the instance looked at without waiting for the next turn.
 func (in *instance) lookNow() {
@@ -88,47 +66,40 @@ func (in *instance) lookNow() {
 
 // tend starts what an instance needs as long as it runs: one goroutine waits
 // for its end, one looks whether it is live.
-func (h *Host) tend(in *instance) {
-	h.life.Go(func() { h.awaitEnd(in) })
-	h.life.Go(func() { h.look(in) })
+func (sv *supervisor) tend(in *instance) {
+	sv.credits.Add(credits.Instance{
+		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainOf(in),
+		Token: in.token, Recheck: in.lookNow,
+	}, in.wasLive)
+	sv.workers.Go(func() { sv.awaitEnd(in) })
+	sv.workers.Go(func() { sv.look(in) })
 }
 
 // awaitEnd waits for the process to end, ends what is left of its session, and
 // says how it ended. When the host closes first, the process is left alone.
-func (h *Host) awaitEnd(in *instance) {
-	letGo := context.AfterFunc(h.ctx, in.leader.close)
-	err := in.leader.wait()
-	if !letGo() || err != nil {
+func (sv *supervisor) awaitEnd(in *instance) {
+	if !in.proc.Wait(sv.ctx) {
 		return
 	}
-	// The leader is not reaped before its session has ended, so that its number
-	// cannot come to mean another session meanwhile.
-	left := h.wentOn(in)
-	if err := h.familyOf(in).killAll(h.cfg.Timing.Kill); err != nil {
-		h.log.Error("processes of an ended instance are left", "instance", in.rec.ID, "error", err)
+	sv.mu.Lock()
+	expected := in.retiring
+	sv.mu.Unlock()
+	var left string
+	if !expected {
+		left = in.proc.Daemonized()
 	}
-	status := "unknown (adopted)"
-	if in.child != nil {
-		status = exitStatus(in.child)
-	}
-	in.leader.close()
-	h.exited(in, status, left)
-}
-
-// exitStatus reaps a child that has ended.
-func exitStatus(p *os.Process) string {
-	st, err := p.Wait()
+	status, err := in.proc.Reap(sv.cfg.Timing.Kill)
 	if err != nil {
-		return fmt.Sprintf("unknown (%v)", err)
+		sv.log.Error("processes of an ended instance are left", "instance", in.rec.ID, "error", err)
 	}
-	return st.String()
+	sv.exited(in, status, left)
 }
 
 // exited notes the end, tells gateways and leader, and has the slot go on.
-func (h *Host) exited(in *instance, status, left string) {
-	lines := in.journal.lastLines(20)
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (sv *supervisor) exited(in *instance, status, left string) {
+	lines := in.output.LastLines(20)
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
 	in.state, in.status, in.lastLines = workload.InstanceExited, status, lines
 	switch {
 	case left != "":
@@ -138,15 +109,16 @@ func (h *Host) exited(in *instance, status, left string) {
 	}
 	lived := in.liveFor()
 	in.liveSince = time.Time{}
-	h.endLocked(in)
+	sv.credits.Exited(in.rec.ID, in.rec.Port, in.wasLive)
 	close(in.gone)
-	in.stirLocked()
-	h.touchLocked(in)
-	if s := h.slots[in.slot()]; s != nil {
-		h.reservePortLocked(s, in)
-		s.endedLocked(in, lived, h.cfg.Timing)
+	sv.outgoing.touchLocked(in)
+	if s := sv.slots[in.slot()]; s != nil {
+		if sv.ctx.Err() == nil {
+			s.reservePortLocked(in)
+		}
+		s.endedLocked(in, lived, sv.cfg.Timing)
 	}
-	h.log.Info("instance ended", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", lived)
+	sv.log.Info("instance ended", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", lived)
 }
 
 // liveFor is without a break, until now.
@@ -157,5 +129,45 @@ func (in *instance) liveFor() time.Duration {
 	return time.Since(in.liveSince)
 }
 
-// signalLeader sends sig to the instance's first process.
-func (in *instance) signalLeader(sig unix.Signal) error { return in.leader.signal(sig) }
+// clean removes what is kept of an ended instance. Its record goes last, after
+// its ending is on disk: until then a restart finds it again.
+func (sv *supervisor) clean(in *instance) {
+	if err := sv.credits.SaveExits(); err != nil {
+		sv.log.Error("cannot keep the end of an instance", "instance", in.rec.ID, "error", err)
+		return
+	}
+	if err := in.output.Remove(); err != nil {
+		sv.log.Error("cannot remove an instance's output", "instance", in.rec.ID, "error", err)
+	}
+	if err := removeTree(in.rec.Folder); err != nil {
+		sv.log.Error("cannot remove an instance's folder", "instance", in.rec.ID, "error", err)
+	}
+	if err := sv.dir.Remove(instanceFile(in.rec.ID)); err != nil {
+		sv.log.Error("cannot forget an instance", "instance", in.rec.ID, "error", err)
+	}
+}
+
+// token returns the instance's proof of assignment. It is safe for concurrent use.
+func (in *instance) token() string {
+	if token := in.renewedToken.Load(); token != nil {
+		return *token
+	}
+	return in.rec.Assignment.Token
+}
+
+// renewTokenLocked gives a running instance the token of its slot's latest assignment. The token
+// changes when the host's address or the authority does.
+func (sv *supervisor) renewTokenLocked(in *instance, a service.Assignment) {
+	if a.Token != in.token() && sameLife(a, in.rec.Assignment) {
+		in.renewedToken.Store(&a.Token)
+		sv.outgoing.touchLocked(in)
+	}
+}
+
+func (in *instance) logSource() logs.Source {
+	a := &in.rec.Assignment
+	return logs.Source{
+		ID: in.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.Minted,
+		Token: in.token(), File: in.output,
+	}
+}

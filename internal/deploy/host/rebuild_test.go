@@ -25,18 +25,18 @@ func TestADamagedSlotIsRebuiltFromTheLifeOfItsNameThatBeganLast(t *testing.T) {
 		"within one life the higher round":          {[]record{process("a", "new", 1, 200), process("b", "new", 2, 100)}, "new", 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, err := openFolder(filepath.Join(t.TempDir(), "host"), slog.New(slog.DiscardHandler))
+			f, err := openStateDir(filepath.Join(t.TempDir(), "host"), slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer f.close()
+			defer f.Close()
 			for range 32 {
-				h := &Host{log: slog.New(slog.DiscardHandler), folder: f, slots: map[string]*slot{}, damagedSlots: map[string]bool{"hello-00001.0": true}}
-				records := map[string]record{}
+				h := &recovery{log: slog.New(slog.DiscardHandler), dir: f, slots: map[string]*slot{}, damagedSlots: map[string]bool{"hello-00001.0": true}}
+				h.records = map[string]record{}
 				for _, r := range c.records {
-					records[r.ID] = r
+					h.records[r.ID] = r
 				}
-				h.rebuildSlotsLocked(records, nil)
+				h.rebuildSlotsLocked()
 				if s := h.slots["hello-00001.0"]; s == nil || s.rec.Assignment.Minted != c.minted || s.rec.Assignment.Round != c.round {
 					t.Fatalf("rebuilt as %+v", s)
 				}

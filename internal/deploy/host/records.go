@@ -1,193 +1,119 @@
 package host
 
 import (
-	"bytes"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
-	"errors"
+	"crypto/rand"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// errDamaged says that a record is there and cannot be believed.
-var errDamaged = errors.New("the record is damaged")
-
-// asideExt ends the name of a damaged record that was put aside.
-const asideExt = ".bad"
-
-// sumKey begins the checksum, the last member of every record: a flipped byte
-// may leave JSON that is valid and wrong.
+// Entries of the state directory that this package owns.
 const (
-	sumKey = `"sum":"`
-	sumLen = 16 // hexadecimal digits
+	dirSlots      = "slots"
+	dirInstances  = "instances"
+	dirLogs       = "logs"
+	dirFailedLogs = "failed-logs"
+	dirWork       = "work"
+	dirArtifacts  = "artifacts"
+	dirIdentities = "identities"
+	fileFence     = "fence.json"
+	fileRelays    = "relays.json"
+	fileMarker    = "marker.json"
 )
 
-func sumOf(b []byte) string {
-	sum := sha256.Sum256(b)
-	return hex.EncodeToString(sum[:])[:sumLen]
+func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
+	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirWork, dirArtifacts)
 }
 
-// seal adds the checksum to a JSON object.
-func seal(b []byte) []byte {
-	open := bytes.TrimSuffix(b, []byte("}"))
-	out := bytes.Clone(open)
-	if len(open) > 1 {
-		out = append(out, ',')
-	}
-	return append(out, sumKey+sumOf(b)+`"}`...)
+// slotRecord is what a host was last asked for one slot.
+type slotRecord struct {
+	Assignment service.Assignment `json:"assignment"`
+	Stop       *service.Stop      `json:"stop,omitempty"` // set: the slot is to end
+	// Restarts counts its earlier processes under this assignment.
+	Restarts int `json:"restarts"`
+	// Port is the port of the slot's latest process, which the next process reuses.
+	Port int `json:"port,omitempty"`
 }
 
-// unseal removes the checksum and says whether it holds. A record without one
-// is of an earlier version, and is taken as it is.
-func unseal(b []byte) ([]byte, error) {
-	at := len(b) - len(sumKey) - sumLen - len(`"}`)
-	if at < 1 || !bytes.HasPrefix(b[at:], []byte(sumKey)) {
-		return b, nil
-	}
-	body := append(bytes.TrimSuffix(bytes.Clone(b[:at]), []byte(",")), '}')
-	if string(b[at:]) != sumKey+sumOf(body)+`"}` {
-		return nil, errors.New("its checksum does not hold")
-	}
-	return body, nil
-}
-
-// checked is a record that knows whether it is the one of its name.
-type checked interface{ check(name string) error }
-
-// check refuses a record that says nothing of the slot that it is named after.
-func (r slotRecord) check(name string) error {
+// Check refuses a record that says nothing of the slot that it is named after.
+func (r slotRecord) Check(name string) error {
 	if r.Assignment.Slot != name {
 		return fmt.Errorf("it is of slot %q", r.Assignment.Slot)
 	}
 	return nil
 }
 
-// check refuses a record that is of no slot or of another instance.
-func (r record) check(name string) error {
-	if r.ID != name || !safeName.MatchString(r.Assignment.Slot) {
+// record is one process. It is written before the process is made, then again
+// with Pid: where a host dies in between, the identity in the environment of
+// the process finds it.
+type record struct {
+	ID         string             `json:"id"`
+	Assignment service.Assignment `json:"assignment"` // as of its start
+	Restarts   int                `json:"restarts"`
+	Port       int                `json:"port"`
+	Folder     string             `json:"folder,omitempty"` // of its own, removed with it
+	// Offered says that gateways were told of it.
+	Offered bool   `json:"offered,omitempty"`
+	Boot    string `json:"boot"`
+	Pid     int    `json:"pid,omitempty"`
+	Start   uint64 `json:"start,omitempty"`
+}
+
+// Check refuses a record that is of no slot or of another instance.
+func (r record) Check(name string) error {
+	if r.ID != name || !statedir.SafeName.MatchString(r.Assignment.Slot) {
 		return fmt.Errorf("it is of instance %q, slot %q", r.ID, r.Assignment.Slot)
 	}
 	return nil
 }
 
-// read decodes a record; os.ErrNotExist when there is none, errDamaged when it
-// cannot be believed.
-func (f *folder) read(name string, into any) error {
-	b, err := os.ReadFile(f.path(name))
-	if err != nil {
-		return fmt.Errorf("cannot read %s: %w", f.path(name), err)
-	}
-	if b, err = unseal(b); err == nil {
-		err = json.Unmarshal(b, into)
-	}
-	if err != nil {
-		return fmt.Errorf("cannot read %s: %w: %w", f.path(name), errDamaged, err)
-	}
-	return nil
+func slotFile(id string) string { return filepath.Join(dirSlots, id+".json") }
+
+func instanceFile(id string) string { return filepath.Join(dirInstances, id+".json") }
+
+type markerRecord struct {
+	Marker string `json:"marker"`
 }
 
-// setAside renames a damaged record, so that people can still look at it.
-func (f *folder) setAside(name string, why error, log *slog.Logger) error {
-	log.Error("put aside a record that cannot be read", "record", f.path(name), "now", f.path(name)+asideExt, "error", why)
-	if err := os.Rename(f.path(name), f.path(name)+asideExt); err != nil {
-		return fmt.Errorf("cannot put %s aside: %w", f.path(name), err)
+// loadMarker returns the state directory's random ID, which every instance has in its environment.
+// If the record is lost, the ID is recovered from a running instance or generated again.
+func loadMarker(dir *statedir.Dir) (string, error) {
+	m, err := statedir.ReadOrReset[markerRecord](dir, fileMarker)
+	if err != nil || statedir.SafeName.MatchString(m.Marker) {
+		return m.Marker, err
 	}
-	return nil
+	m.Marker = newID(time.Now())
+	running, _ := process.Discover() // on failure there is nothing to recover from
+	for _, p := range running {
+		id, marker := p.Env[process.EnvInstance], p.Env[process.EnvHost]
+		// An instance's record is written before its process starts, but may be corrupt by now.
+		file := dir.Path(instanceFile(id))
+		if statedir.SafeName.MatchString(id) && statedir.SafeName.MatchString(marker) &&
+			(exists(file) || exists(file+statedir.CorruptExt)) {
+			dir.Log.Warn("recovered the state directory's ID from a running instance", "dir", dir.Root)
+			m.Marker = marker
+			break
+		}
+	}
+	return m.Marker, dir.WriteTwice(fileMarker, m)
 }
 
-// readAll decodes every record of a kind, :: name → record. One that is
-// damaged is put aside, is logged, and stops nothing else; its name is returned
-// as long as no whole record has taken its place.
-func readAll[T checked](f *folder, kind string, log *slog.Logger) (map[string]T, map[string]bool, error) {
-	entries, err := os.ReadDir(f.path(kind))
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot read the host's %s: %w", kind, err)
-	}
-	whole, damaged := map[string]T{}, map[string]bool{}
-	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), ".json"+asideExt); ok {
-			damaged[name] = true
-		}
-		name, ok := strings.CutSuffix(e.Name(), ".json")
-		if !ok {
-			continue
-		}
-		var v T
-		file := filepath.Join(kind, e.Name())
-		err := f.read(file, &v)
-		if err == nil {
-			err = v.check(name)
-		}
-		if err == nil {
-			whole[name] = v
-			continue
-		}
-		damaged[name] = true
-		if err := f.setAside(file, err, log); err != nil {
-			return nil, nil, err
-		}
-	}
-	for name := range whole {
-		delete(damaged, name)
-	}
-	return whole, damaged, nil
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
-// Records that nothing else could tell are kept twice. The copy is written
-// first, so that, whole, it is never older than the other.
+func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
 
-func copyOf(name string) string { return name + ".1" }
-
-// writeTwice replaces both copies of a record.
-func (f *folder) writeTwice(name string, v any) error {
-	if err := f.write(copyOf(name), v); err != nil {
-		return err
-	}
-	return f.write(name, v)
-}
-
-// readTwice gives the whole copies of a record, the one written first in
-// front; none when there is no file. Where one is damaged or missing it is
-// replaced by the other. When none is whole it is errDamaged, and both stay
-// where they are.
-func readTwice[T any](f *folder, name string, log *slog.Logger) ([]T, error) {
-	var out []T
-	damage := map[string]error{} // :: file → why
-	for _, file := range []string{copyOf(name), name} {
-		var v T
-		err := f.read(file, &v)
-		switch {
-		case err == nil:
-			out = append(out, v)
-		case errors.Is(err, errDamaged):
-			damage[file] = err
-		case ignoreMissing(err) != nil:
-			return nil, err
-		}
-	}
-	if len(out) == 0 {
-		return nil, errors.Join(slices.Collect(maps.Values(damage))...)
-	}
-	for file, why := range damage {
-		if err := f.setAside(file, why, log); err != nil {
-			return nil, err
-		}
-	}
-	if len(out) == 1 {
-		if err := f.writeTwice(name, out[0]); err != nil {
-			log.Error("a record is kept once only", "error", err)
-		}
-	}
-	return out, nil
-}
-
-// setBothAside puts both damaged copies of a record aside.
-func (f *folder) setBothAside(name string, why error, log *slog.Logger) error {
-	return errors.Join(ignoreMissing(f.setAside(copyOf(name), why, log)), ignoreMissing(f.setAside(name, why, log)))
+func (r *record) certRecipient() certs.Instance {
+	return certs.Instance{ID: r.ID, Service: r.Assignment.Service, Dir: r.Folder, User: r.Assignment.Template.User}
 }

@@ -32,65 +32,58 @@ func (o *outgoing) stir() {
 }
 
 // touchLocked has the leader told of an instance.
-func (h *Host) touchLocked(in *instance) {
-	h.outgoing.dirty[in.rec.ID] = true
-	h.outgoing.stir()
+func (o *outgoing) touchLocked(in *instance) {
+	o.dirty[in.rec.ID] = true
+	o.stir()
 }
 
 // goneLocked has the leader told that an instance is forgotten.
-func (h *Host) goneLocked(in *instance) {
-	delete(h.outgoing.dirty, in.rec.ID)
-	h.outgoing.gone[in.rec.ID] = true
-	h.outgoing.stir()
+func (o *outgoing) goneLocked(in *instance) {
+	delete(o.dirty, in.rec.ID)
+	o.gone[in.rec.ID] = true
+	o.stir()
 }
 
 // fullReport is all that there is; what was waiting to be told is part of it.
-func (h *Host) fullReport() *pb.HostReport {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	clear(h.outgoing.dirty)
-	clear(h.outgoing.gone)
-	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(h.slots))}
-	for _, id := range slices.Sorted(maps.Keys(h.instances)) {
-		r.Instances = append(r.Instances, h.reportLocked(h.instances[id]))
+func (sv *supervisor) fullReport() *pb.HostReport {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	clear(sv.outgoing.dirty)
+	clear(sv.outgoing.gone)
+	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(sv.slots))}
+	for _, id := range slices.Sorted(maps.Keys(sv.instances)) {
+		r.Instances = append(r.Instances, reportOf(sv.instances[id], sv.credits.Unavailable(id)))
 	}
 	return r
 }
 
 // nextReport is what changed since the last one; nil when nothing did.
-func (h *Host) nextReport() *pb.HostReport {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if len(h.outgoing.dirty)+len(h.outgoing.gone) == 0 {
+func (sv *supervisor) nextReport() *pb.HostReport {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if len(sv.outgoing.dirty)+len(sv.outgoing.gone) == 0 {
 		return nil
 	}
-	r := &pb.HostReport{Gone: slices.Sorted(maps.Keys(h.outgoing.gone))}
-	for _, id := range slices.Sorted(maps.Keys(h.outgoing.dirty)) {
-		if in := h.instances[id]; in != nil {
-			r.Instances = append(r.Instances, h.reportLocked(in))
+	r := &pb.HostReport{Gone: slices.Sorted(maps.Keys(sv.outgoing.gone))}
+	for _, id := range slices.Sorted(maps.Keys(sv.outgoing.dirty)) {
+		if in := sv.instances[id]; in != nil {
+			r.Instances = append(r.Instances, reportOf(in, sv.credits.Unavailable(id)))
 		}
 	}
-	clear(h.outgoing.dirty)
-	clear(h.outgoing.gone)
+	clear(sv.outgoing.dirty)
+	clear(sv.outgoing.gone)
 	return r
 }
 
-// reportLocked is what the leader is told of an instance.
-func (h *Host) reportLocked(in *instance) *pb.InstanceReport {
-	r := reportOf(in)
-	away := h.ledger.away(in.rec.ID)
-	for _, gateway := range slices.Sorted(maps.Keys(away)) {
-		r.Away = append(r.Away, &pb.CreditsAway{Gateway: gateway, Credits: int32(away[gateway])})
-	}
-	return r
-}
-
-func reportOf(in *instance) *pb.InstanceReport {
+func reportOf(in *instance, away map[string]int) *pb.InstanceReport {
 	a := in.rec.Assignment
 	r := &pb.InstanceReport{
 		Id: in.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted, State: string(in.state),
 		Pid: int32(in.rec.Pid), Restarts: int32(in.rec.Restarts), Round: a.Round,
 		Detail: in.detail, ExitStatus: in.status, Adopted: in.adopted, HostError: in.hostError,
+	}
+	for _, gateway := range slices.Sorted(maps.Keys(away)) {
+		r.Away = append(r.Away, &pb.CreditsAway{Gateway: gateway, Credits: int32(away[gateway])})
 	}
 	r.AssignmentToken = in.token()
 	r.Word = wire.WordProto(in.word)
@@ -109,4 +102,49 @@ func reportOf(in *instance) *pb.InstanceReport {
 		r.LastLines = in.lastLines
 	}
 	return r
+}
+
+func (sv *supervisor) reportPending() <-chan struct{} { return sv.outgoing.some }
+
+// reportAll includes every running instance in the next report.
+func (sv *supervisor) reportAll() {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for _, in := range sv.instances {
+		if in.runs() {
+			sv.outgoing.touchLocked(in)
+		}
+	}
+}
+
+// removalsReported reports whether every removed instance has been included in a report.
+func (sv *supervisor) removalsReported() bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return len(sv.outgoing.gone) == 0
+}
+
+// SelfReport implements [selfreport.Instances].
+func (sv *supervisor) SelfReport(id string) workload.Word {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	if in := sv.instances[id]; in != nil {
+		return in.word
+	}
+	return workload.Word{}
+}
+
+// SetSelfReport implements [selfreport.Instances].
+func (sv *supervisor) SetSelfReport(id string, word workload.Word) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	in := sv.instances[id]
+	if in == nil {
+		return false
+	}
+	if !in.word.Equal(word) {
+		in.word = word
+		sv.outgoing.touchLocked(in)
+	}
+	return true
 }

@@ -1,17 +1,20 @@
 package host
 
 import (
+	"context"
 	"errors"
-	"path/filepath"
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // slot is one place for an instance. Its goroutine does one thing at a time;
-// all fields are under the host's mu.
+// all fields are under supervisor.mu.
 type slot struct {
 	rec  slotRecord
 	wake chan struct{}
@@ -50,7 +53,7 @@ func (s *slot) failedLocked(lived time.Duration, t Timing) {
 	if lived >= t.BackoffReset {
 		s.backoff = 0
 	}
-	s.backoff = min(max(t.BackoffFirst, 2*s.backoff), t.BackoffMost)
+	s.backoff = retry.Double(s.backoff, t.BackoffFirst, t.BackoffMost)
 	s.notBefore = time.Now().Add(s.backoff)
 }
 
@@ -150,36 +153,36 @@ func stopDrain(st *service.Stop) time.Duration {
 }
 
 // keep runs a slot until it is erased or the host has closed.
-func (h *Host) keep(s *slot) {
+func (sv *supervisor) keep(s *slot) {
 	defer func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
+		sv.mu.Lock()
+		defer sv.mu.Unlock()
 		s.releaseReservationLocked()
 	}()
 	for {
-		h.mu.Lock()
-		d := s.nextLocked(h.closing, time.Now())
+		sv.mu.Lock()
+		d := s.nextLocked(sv.closing, time.Now())
 		if d.retire != nil {
-			h.beginRetireLocked(d.retire)
+			sv.beginRetireLocked(d.retire, d.drain)
 			if d.retire.deaf {
-				s.failedLocked(d.retire.lived, h.cfg.Timing)
+				s.failedLocked(d.retire.lived, sv.cfg.Timing)
 			}
 		}
-		if d.end && !h.closing {
-			delete(h.slots, s.id())
+		if d.end && !sv.closing {
+			delete(sv.slots, s.id())
 		}
-		h.mu.Unlock()
+		sv.mu.Unlock()
 		switch {
 		case d.start:
-			h.start(s)
+			sv.start(s)
 		case d.retire != nil:
-			h.life.Go(func() { h.retire(d.retire, d.drain, d.why) })
+			sv.workers.Go(func() { sv.retire(d.retire, d.drain, d.why) })
 		case d.forget != nil:
-			h.forget(s, d.forget)
+			sv.forget(s, d.forget)
 		case d.end:
-			h.erase(s)
+			sv.erase(s)
 			return
-		case !h.pause(s, d.wait):
+		case !s.pause(sv.ctx, d.wait):
 			return
 		}
 	}
@@ -187,58 +190,52 @@ func (h *Host) keep(s *slot) {
 
 // pause waits until the slot is woken, the time has passed or the host closes;
 // false means the last.
-func (h *Host) pause(s *slot, d time.Duration) bool {
+func (s *slot) pause(ctx context.Context, d time.Duration) bool {
 	var after <-chan time.Time
 	if d > 0 {
-		t := time.NewTimer(d)
-		defer t.Stop()
-		after = t.C
+		after = time.After(d)
 	}
 	select {
 	case <-s.wake:
 	case <-after:
-	case <-h.ctx.Done():
+	case <-ctx.Done():
 		return false
 	}
 	return true
 }
 
 // forget drops an ended instance and all that is kept of it.
-func (h *Host) forget(s *slot, in *instance) {
-	h.mu.Lock()
+func (sv *supervisor) forget(s *slot, in *instance) {
+	sv.mu.Lock()
 	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs
-	h.mu.Unlock()
+	sv.mu.Unlock()
 	if keepLogs {
-		if err := h.retainedLogs().add(in); err != nil {
-			h.log.Warn("cannot retain the logs of a failed instance", "instance", in.rec.ID, "error", err)
+		if err := logs.Retained(sv.dir.Path(dirFailedLogs)).Add(in.logSource()); err != nil {
+			sv.log.Warn("cannot retain the logs of a failed instance", "instance", in.rec.ID, "error", err)
 		}
 	}
-	h.mu.Lock()
+	sv.mu.Lock()
 	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == in })
-	delete(h.instances, in.rec.ID)
-	h.goneLocked(in)
-	h.mu.Unlock()
-	h.clean(in)
+	delete(sv.instances, in.rec.ID)
+	sv.outgoing.goneLocked(in)
+	sv.mu.Unlock()
+	sv.clean(in)
 }
 
 // erase removes the record of an emptied slot, unless it was assigned again
 // meanwhile, or the host shuts down and is to run it again at its next start.
-func (h *Host) erase(s *slot) {
-	lock := h.stripe(s.id())
+func (sv *supervisor) erase(s *slot) {
+	lock := sv.stripe(s.id())
 	lock.Lock()
 	defer lock.Unlock()
-	h.mu.Lock()
-	again := h.slots[s.id()] != nil || h.closing
-	h.mu.Unlock()
+	sv.mu.Lock()
+	again := sv.slots[s.id()] != nil || sv.closing
+	sv.mu.Unlock()
 	if again {
 		return
 	}
 	// What was put aside of it goes too: it would stand for a slot that may still be assigned.
-	if err := errors.Join(h.folder.remove(slotFile(s.id())), h.folder.remove(slotFile(s.id())+asideExt)); err != nil {
-		h.log.Error("cannot forget a slot", "slot", s.id(), "error", err)
+	if err := errors.Join(sv.dir.Remove(slotFile(s.id())), sv.dir.Remove(slotFile(s.id())+statedir.CorruptExt)); err != nil {
+		sv.log.Error("cannot forget a slot", "slot", s.id(), "error", err)
 	}
 }
-
-func slotFile(id string) string { return filepath.Join(dirSlots, id+".json") }
-
-func instanceFile(id string) string { return filepath.Join(dirInstances, id+".json") }

@@ -1,56 +1,56 @@
 package host
 
 import (
-	"context"
 	"errors"
-	"os"
+	"net/netip"
 	"slices"
-	"syscall"
-	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // start makes the next process of a slot. What fails is shown as an instance
 // that exited, and tried again after the back-off.
-func (h *Host) start(s *slot) {
-	h.mu.Lock()
-	id := workload.InstanceID(mint(h.cfg.Now), h.cfg.Name, s.id(), s.rec.Assignment.Minted)
-	r := record{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: h.boot}
+func (sv *supervisor) start(s *slot) {
+	sv.mu.Lock()
+	id := workload.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.Minted)
+	r := record{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.boot}
 	before := lastEnded(s)
-	h.mu.Unlock()
-	in, err := h.launch(s, r)
-	if noRoom(err) {
-		h.folder.ballast.give(err) // for the next try
+	sv.mu.Unlock()
+	in, err := sv.launch(s, r)
+	if statedir.IsDiskFull(err) {
+		sv.dir.Ballast.Shrink(err) // for the next try
 	}
 	if err == nil && before != nil {
-		if err := in.journal.inherit(before.journal, before.detail); err != nil {
-			h.log.Warn("the output of the process before is lost", "slot", s.id(), "error", err)
+		if err := in.output.Inherit(before.output, before.detail); err != nil {
+			sv.log.Warn("the output of the process before is lost", "slot", s.id(), "error", err)
 		}
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.instances[r.ID] = in
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	sv.instances[r.ID] = in
 	s.instances = append(s.instances, in)
-	h.renewTokenLocked(in, s.rec.Assignment)
-	h.touchLocked(in)
+	sv.renewTokenLocked(in, s.rec.Assignment)
+	sv.outgoing.touchLocked(in)
 	if err != nil {
-		h.log.Error("cannot start an instance", "slot", s.id(), "error", err)
+		sv.log.Error("cannot start an instance", "slot", s.id(), "error", err)
 		in.state, in.detail = workload.InstanceExited, err.Error()
-		in.hostError = !errors.Is(err, errcode.Invalid) ||
-			errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.ENOMEM)
+		in.hostError = !errors.Is(err, errcode.Invalid) || process.IsResourceShortage(err)
 		close(in.gone)
-		h.endLocked(in)
-		s.endedLocked(in, 0, h.cfg.Timing)
+		sv.credits.Exited(r.ID, in.rec.Port, false)
+		s.endedLocked(in, 0, sv.cfg.Timing)
 		return
 	}
-	in.detail = silentDetail(r.Port)
+	in.detail = process.NotListening(r.Port)
 	if before != nil {
 		in.lastLines, in.before, in.linesBefore = before.lastLines, before.detail, before.lastLines
 	}
-	h.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", in.rec.Pid, "port", in.rec.Port)
-	h.tend(in)
+	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", in.rec.Pid, "port", in.rec.Port)
+	sv.tend(in)
 }
 
 // lastEnded is the slot's process whose end the next one tells of; one of
@@ -66,106 +66,82 @@ func lastEnded(s *slot) *instance {
 
 // launch does all that precedes a process, and makes it. The instance is
 // returned in any case; only without an error does it run.
-func (h *Host) launch(s *slot, r record) (*instance, error) {
+func (sv *supervisor) launch(s *slot, r record) (*instance, error) {
 	t := r.Assignment.Template
-	failed := func(err error) (*instance, error) { return h.newInstance(r), err }
-	if err := h.checkTemplate(t); err != nil {
+	failed := func(err error) (*instance, error) { return sv.launcher.newInstance(r), err }
+	if err := sv.launcher.checkTemplate(t); err != nil {
 		return failed(err)
 	}
-	user, err := accountOf(t.User)
+	user, err := process.LookupUser(t.User)
 	if err != nil {
 		return failed(err)
 	}
-	if r.Port, err = h.portFor(s, r); err != nil {
+	if r.Port, err = sv.portFor(s, r); err != nil {
 		return failed(err)
 	}
-	if r.Folder, err = h.folderFor(r.ID, user); err != nil {
+	if r.Folder, err = sv.launcher.folderFor(r.ID, user); err != nil {
 		return failed(err)
 	}
-	if err := h.folder.write(instanceFile(r.ID), r); err != nil {
+	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
 		return failed(err)
 	}
-	in := h.newInstance(r)
-	if err := h.launchIn(in, user); err != nil {
-		return in, err
-	}
-	return in, nil
+	in := sv.launcher.newInstance(r)
+	return in, sv.launcher.start(sv.ctx, in, user)
 }
 
-// folderFor names an instance's folder: below the host's own, or, for another
-// user, where that one can reach it without passing the host's.
-func (h *Host) folderFor(id string, user *account) (string, error) {
-	if user == nil {
-		return h.folder.path(dirWork, id), nil
+// portFor claims the port for a slot's next process. A slot keeps its port, so that cached views
+// stay usable while the control plane is down. It gets a new port only if the old one is in use,
+// either by the process that is being replaced or by another program.
+func (sv *supervisor) portFor(s *slot, r record) (int, error) {
+	sv.mu.Lock()
+	s.releaseReservationLocked()
+	previous := s.rec.Port
+	overlaps := slices.ContainsFunc(s.instances, func(in *instance) bool {
+		return in.runs() && !in.deaf && in.rec.Port == previous
+	})
+	sv.mu.Unlock()
+	if previous != 0 && !overlaps {
+		err := sv.ports.Reclaim(netip.AddrPortFrom(sv.cfg.Advertise, uint16(previous)), r.ID)
+		if err == nil {
+			return previous, nil
+		}
+		sv.log.Warn("cannot reuse the slot's port; choosing a new one",
+			"slot", r.Assignment.Slot, "port", previous, "error", err)
 	}
-	if err := trustedDir(h.cfg.UserDir); err != nil {
-		return "", err
-	}
-	return h.cfg.UserDir + "/" + id, nil
-}
-
-func (h *Host) launchIn(in *instance, user *account) error {
-	t := in.rec.Assignment.Template
-	f, err := makeFolders(in.rec.Folder, user)
+	port, err := sv.ports.Claim(r.ID)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	h.lent.lend(in, user)
-	l := launch{user: user, dir: f.dir}
-	home := f.dir
-	if user != nil {
-		home = user.home
-	}
-	if t.Dir != "" {
-		l.dir = t.Dir
-	}
-	l.env = h.environment(in.rec, home, f.tmp)
-	l.argv = expandAll(t.Command, l.env)
-	if l.path, err = h.programFor(in.rec, l, user); err != nil {
-		return err
-	}
-	if l.out, err = in.journal.open(); err != nil {
-		return err
-	}
-	child, err := spawn(l)
-	if err := errors.Join(err, l.out.Close()); err != nil {
-		return err
-	}
-	return h.taken(in, child)
+	return port, sv.savePort(s, r.Assignment, port)
 }
 
-// taken holds the new process and records it. Where that fails the process is
-// ended, since nobody would know of it.
-func (h *Host) taken(in *instance, child *os.Process) error {
-	in.child = child
-	var err error
-	if in.leader, err = hold(child.Pid, 0); err == nil {
-		in.rec.Pid, in.rec.Start = child.Pid, in.leader.start
-		err = h.folder.write(instanceFile(in.rec.ID), in.rec)
+// savePort records the slot's port, unless the slot now belongs to another revision.
+func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
+	lock := sv.stripe(a.Slot)
+	lock.Lock()
+	defer lock.Unlock()
+	sv.mu.Lock()
+	if sameLife(a, s.rec.Assignment) {
+		s.rec.Port = port
 	}
-	if err == nil {
-		return nil
-	}
-	kerr := child.Kill()
-	if in.leader != nil {
-		kerr = errors.Join(kerr, family{leader: in.leader, instance: in.rec.ID}.killAll(h.cfg.Timing.Kill))
-		in.leader.close()
-	}
-	_, werr := child.Wait()
-	return errors.Join(err, kerr, werr)
+	rec := s.rec
+	sv.mu.Unlock()
+	return sv.dir.Write(slotFile(a.Slot), rec)
 }
 
-// programFor is the file to run: the artifact's copy, or the command found.
-func (h *Host) programFor(r record, l launch, user *account) (string, error) {
-	t := r.Assignment.Template
-	if t.Artifact == "" {
-		return findCommand(l.argv[0], l.dir, l.env["PATH"])
+// reservePortLocked keeps other programs off the port of a crashed process until its successor
+// starts.
+func (s *slot) reservePortLocked(crashed *instance) {
+	if crashed.retiring || crashed.rec.Port != s.rec.Port {
+		return
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, time.Minute)
-	defer cancel()
-	path, err := h.artifacts.get(ctx, t.Artifact)
-	if err != nil || user == nil {
-		return path, err
+	s.releaseReservationLocked()
+	s.releasePort, _ = ports.Reserve(crashed.addr) // portFor logs a port that is unavailable
+}
+
+func (s *slot) releaseReservationLocked() {
+	if s.releasePort != nil {
+		s.releasePort()
+		s.releasePort = nil
 	}
-	return copyForUser(path, r.Folder)
 }

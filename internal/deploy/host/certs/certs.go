@@ -1,0 +1,171 @@
+// Package certs obtains and renews the workload certificates of the services that run on a host.
+package certs
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+)
+
+// Issuer is where a host has the identities of what it runs from.
+type Issuer struct {
+	// Issue has a request signed for a service that was assigned to this host;
+	// nil gives instances no identity.
+	Issue func(ctx context.Context, service string, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
+	// Bundle is the authorities that the host itself trusts, in PEM: identities
+	// of others are replaced. Nil does not ask.
+	Bundle func() ([]byte, error)
+}
+
+const (
+	firstIssueTimeout = 2 * time.Second // limits the delay to an instance's start
+	issueTimeout      = 10 * time.Second
+)
+
+// Instance is a recipient of a service's certificate.
+type Instance struct {
+	ID, Service string
+	Dir         string // the instance's own directory; empty if it has none
+	User        string // empty means the host's user
+}
+
+// CertDir returns the directory that holds the instance's copy of the certificate.
+func (in Instance) CertDir() string { return filepath.Join(in.Dir, "identity") }
+
+// Manager caches one certificate per service on disk, so that instances started during a
+// control-plane outage have one too. A missing certificate never prevents a start.
+type Manager struct {
+	Issuer    Issuer
+	Dir       string
+	Connected func() bool // reports whether the control plane is reachable
+	Log       *slog.Logger
+
+	mu   sync.Mutex // serializes renewals
+	away logthrottle.Outage
+}
+
+func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
+
+// Enabled reports whether instances get certificates. If not, no other method may be called.
+func (m *Manager) Enabled() bool { return m.Issuer.Issue != nil }
+
+// Install gives a new instance its service's certificate, if one is available.
+func (m *Manager) Install(ctx context.Context, in Instance) {
+	if cached, err := credential.Exists(m.serviceDir(in.Service)); err == nil && !cached && m.Connected() {
+		m.renew(ctx, in.Service, firstIssueTimeout)
+	}
+	err := m.copyTo(in)
+	if errors.Is(err, credential.ErrNone) { // the instance may watch the empty directory
+		err = os.Mkdir(in.CertDir(), 0o711)
+	}
+	if err != nil {
+		m.Log.Warn("cannot install an instance's certificate", "instance", in.ID, "error", err)
+	}
+}
+
+func (m *Manager) copyTo(in Instance) error {
+	files, err := credential.Load(m.serviceDir(in.Service))
+	if err != nil || in.Dir == "" {
+		return err
+	}
+	user, err := process.LookupUser(in.User)
+	if err != nil {
+		return err
+	}
+	files.Managed = true
+	if user != nil {
+		files.Owner = &credential.Owner{UID: int(user.Credential.Uid), GID: int(user.Credential.Gid)}
+	}
+	return files.Write(in.CertDir())
+}
+
+// Refresh renews the certificates that are missing or due and updates the instances' copies. It
+// deletes the certificates of services that are not in the map.
+func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
+	for service, instances := range services {
+		if !m.due(service) || !m.renew(ctx, service, issueTimeout) {
+			continue
+		}
+		for _, in := range instances {
+			if err := m.copyTo(in); err != nil {
+				m.Log.Warn("cannot update an instance's certificate", "instance", in.ID, "error", err)
+			}
+		}
+	}
+	entries, _ := os.ReadDir(m.Dir) // missing until the first certificate is issued
+	for _, e := range entries {
+		if _, used := services[e.Name()]; !used && !strings.HasPrefix(e.Name(), ".") {
+			if err := os.RemoveAll(m.serviceDir(e.Name())); err != nil {
+				m.Log.Warn("cannot delete an unused certificate", "service", e.Name(), "error", err)
+			}
+		}
+	}
+}
+
+// due: there is none, a third of its life is over, or it is of an authority
+// that is not the host's any more.
+func (m *Manager) due(service string) bool {
+	f, err := credential.Open(m.serviceDir(service))
+	return err != nil || time.Now().After(f.RenewAt()) || m.foreign(service)
+}
+
+func (m *Manager) foreign(service string) bool {
+	if m.Issuer.Bundle == nil {
+		return false
+	}
+	mine, err := m.Issuer.Bundle()
+	if err != nil {
+		return false // the host itself is nobody now
+	}
+	files, err := credential.Load(m.serviceDir(service))
+	return err == nil && !bytes.Equal(bytes.TrimSpace(files.Bundle), bytes.TrimSpace(mine))
+}
+
+// renew has the identity of a service issued, whether or not there is one. It
+// says whether it was.
+func (m *Manager) renew(ctx context.Context, service string, timeout time.Duration) bool {
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.due(service) {
+		return false // another has just been here
+	}
+	err := m.issue(limited, service)
+	switch {
+	case err == nil:
+		m.away.Back(time.Now())
+		return true
+	case ctx.Err() == nil && m.away.Failed(time.Now()):
+		m.Log.Warn("an identity is not to be had; what runs goes on", "service", service, "error", err, "for", m.away.For(time.Now()).Round(time.Second))
+	}
+	return false
+}
+
+func (m *Manager) issue(ctx context.Context, service string) error {
+	key, err := credential.NewKey()
+	if err != nil {
+		return err
+	}
+	csr, err := key.Request()
+	if err != nil {
+		return err
+	}
+	cert, bundle, err := m.Issuer.Issue(ctx, service, csr)
+	if err != nil {
+		return err
+	}
+	// The key is a new one each time, and replaced first: one that does not fit
+	// the certificate beside it is due at once.
+	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.serviceDir(service))
+}

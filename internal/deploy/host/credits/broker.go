@@ -1,0 +1,280 @@
+// Package credits shares the capacity of a host's instances among gateways. A credit permits one
+// concurrent request to one instance, and belongs to at most one gateway. Start with [Broker].
+package credits
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+)
+
+const (
+	fileGateways = "gateways.json"
+	fileEndings  = "endings.json"
+
+	rebalanceInterval = 250 * time.Millisecond
+	welcomeTimeout    = 5 * time.Second
+)
+
+// Config configures a Broker. All fields are required.
+type Config struct {
+	Hello  *pb.PollHello // identifies the host to gateways
+	Dial   func(gateway string) []grpc.DialOption
+	Redial time.Duration // maximum delay before reconnecting
+	Dir    *statedir.Dir
+	Now    func() time.Time
+	// ReleasePort is called once no gateway can have a connection to an exited instance.
+	ReleasePort func(port int, instance string, exited time.Time) error
+	// OnChange is called, with no lock held, when the results of Unavailable may have changed.
+	OnChange func()
+}
+
+// Instance describes a running instance. Its functions must not block or take locks.
+type Instance struct {
+	ID         string
+	Assignment service.Assignment
+	Addr       netip.AddrPort
+	Drain      time.Duration // announced to gateways that connect after the withdrawal
+	Token      func() string // returns the current assignment token
+	Recheck    func()        // requests a readiness check after a refused connection
+}
+
+type instance struct {
+	Instance
+	offered, retiring bool
+	withdrawn         map[string]bool // gateways that acknowledged the withdrawal
+}
+
+// Broker keeps a stream to each known gateway and distributes credits over them. It is safe for
+// concurrent use. Add, Offer, Confirm, Withdraw, Exited and Unavailable neither block nor call
+// OnChange, so the caller may hold its own lock.
+type Broker struct {
+	cfg       Config
+	log       *slog.Logger
+	ctx       context.Context
+	workers   sync.WaitGroup
+	stored    map[string]string // gateway addresses by name, as read by Open
+	settle    chan struct{}     // requests a call to settleEndings
+	changed   notify.Broadcast  // wakes await
+	endingsMu sync.Mutex        // orders writes of endings; taken before mu
+
+	mu        sync.Mutex
+	ledger    *ledger
+	instances map[string]*instance       // running instances by ID
+	endings   map[string]*ending         // by instance ID
+	links     map[string]*link           // by gateway name
+	processes map[string]*process.Handle // of gateways on this machine, by name
+}
+
+// Open loads the stored gateways and unacknowledged exits. The broker runs until ctx is done.
+func Open(ctx context.Context, cfg Config) (*Broker, error) {
+	stored, err := statedir.ReadOrReset[map[string]string](cfg.Dir, fileGateways)
+	if err != nil {
+		return nil, err
+	}
+	b := &Broker{
+		cfg: cfg, log: cfg.Dir.Log, ctx: ctx, stored: stored, settle: make(chan struct{}, 1),
+		ledger: newLedger(), instances: map[string]*instance{}, endings: map[string]*ending{},
+		links: map[string]*link{}, processes: map[string]*process.Handle{},
+	}
+	b.ledger.know(slices.Sorted(maps.Keys(stored))) // they may hold credits of adopted instances
+	if err := cfg.Dir.Read(fileEndings, &b.endings); fsutil.IgnoreNotExist(err) != nil {
+		b.log.Error("cannot read the exits of earlier instances", "error", err)
+		b.endings = map[string]*ending{}
+	}
+	return b, nil
+}
+
+// Start connects to the stored gateways. Add all adopted instances first: gateways are told that
+// any other instance has exited.
+func (b *Broker) Start() {
+	b.follow(b.stored)
+	b.workers.Go(func() {
+		for rebalance := time.Tick(rebalanceInterval); ; {
+			select {
+			case <-b.settle:
+				b.settleEndings()
+			case <-rebalance:
+				b.mu.Lock()
+				b.sendLocked(b.ledger.again())
+				b.mu.Unlock()
+			case <-b.ctx.Done():
+				return
+			}
+		}
+	})
+}
+
+// Wait blocks until the broker's goroutines have returned.
+func (b *Broker) Wait() { b.workers.Wait() }
+
+// SetGateways stores the gateways' addresses by name, and then applies them.
+func (b *Broker) SetGateways(addresses map[string]string) error {
+	if err := b.cfg.Dir.WriteTwice(fileGateways, addresses); err != nil {
+		return err
+	}
+	b.follow(addresses)
+	return nil
+}
+
+// follow makes list the known gateways: credits of one that is no longer known
+// return, and its acknowledgements are waited for no more.
+func (b *Broker) follow(list map[string]string) {
+	defer b.notify()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for name, l := range b.links {
+		if addr, ok := list[name]; !ok || addr != l.addr {
+			l.cancel()
+			l.out.stop()
+			b.ledger.disconnect(name)
+			delete(b.links, name)
+			if !ok {
+				b.letGatewayGoLocked(name)
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(list)) {
+		if b.links[name] == nil && b.ctx.Err() == nil {
+			b.links[name] = b.newLink(name, list[name])
+		}
+	}
+	b.sendLocked(b.ledger.know(slices.Sorted(maps.Keys(list))))
+	for _, e := range b.endings {
+		e.Waiting = slices.DeleteFunc(e.Waiting, func(n string) bool { _, ok := list[n]; return !ok })
+	}
+	b.settleSoon()
+}
+
+// sendLocked hands moves of the ledger to the gateways they are for.
+func (b *Broker) sendLocked(moves []move) {
+	for _, m := range moves {
+		l, in := b.links[m.gateway], b.instances[m.instance]
+		switch {
+		case l == nil || in == nil:
+			b.log.Error("credits move where nobody is", "gateway", m.gateway, "instance", m.instance)
+		case m.grant > 0:
+			l.out.offer(in, m.grant)
+		case m.recall > 0:
+			l.out.recall(m.instance, m.recall)
+		}
+	}
+}
+
+// notify announces a change in the gateways' state. The lock must not be held.
+func (b *Broker) notify() {
+	b.changed.Notify()
+	b.cfg.OnChange()
+}
+
+// Add registers a running instance. If an earlier host process offered it, no credits are granted
+// until every known gateway has reported how many it holds.
+func (b *Broker) Add(in Instance, offered bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.instances[in.ID] = &instance{Instance: in, offered: offered, withdrawn: map[string]bool{}}
+	if offered {
+		b.ledger.open(in.ID, in.Assignment.Group, in.Assignment.Template.AtOnce(), true)
+	}
+}
+
+// Offer announces a running instance to the gateways and grants its credits. It is idempotent.
+func (b *Broker) Offer(id string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if in := b.instances[id]; !in.offered {
+		in.offered = true
+		moves := b.ledger.open(id, in.Assignment.Group, in.Assignment.Template.AtOnce(), false)
+		for _, l := range b.links {
+			l.out.offer(in, 0)
+		}
+		b.sendLocked(moves)
+	}
+}
+
+// Confirm resumes grants to gateways whose connections the instance refused.
+func (b *Broker) Confirm(id string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.sendLocked(b.ledger.vouch(id))
+}
+
+// Withdraw stops granting a running instance's credits and asks all gateways to stop using it.
+func (b *Broker) Withdraw(id string, drain time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.instances[id].retiring = true
+	b.ledger.withdraw(id)
+	for _, l := range b.links {
+		l.out.terminate(id, drain)
+	}
+}
+
+// Unavailable returns the instance's credits that disconnected gateways may hold, by gateway.
+func (b *Broker) Unavailable(id string) map[string]int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.ledger.away(id)
+}
+
+// Held returns how many of the instance's credits gateways may hold, and whether any of those
+// gateways is connected.
+func (b *Broker) Held(id string) (credits int, connected bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.ledger.held(id), slices.ContainsFunc(b.ledger.holders(id), b.connectedLocked)
+}
+
+func (b *Broker) connectedLocked(gateway string) bool {
+	return b.links[gateway] != nil && b.links[gateway].connected
+}
+
+// AwaitWithdrawn waits until every gateway that is connected or may hold credits has acknowledged
+// the withdrawal. It returns false on timeout.
+func (b *Broker) AwaitWithdrawn(id string, timeout time.Duration) bool {
+	return b.await(id, timeout, func(in *instance) bool {
+		for name := range b.ledger.gateways {
+			if in.offered && !in.withdrawn[name] && (b.connectedLocked(name) || b.ledger.has(name, id)) {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// AwaitDrained waits until all of the instance's credits are returned. It returns false on timeout.
+func (b *Broker) AwaitDrained(id string, timeout time.Duration) bool {
+	return b.await(id, timeout, func(*instance) bool { return b.ledger.held(id) == 0 })
+}
+
+// await returns true once the condition holds, the instance has exited or the broker has stopped.
+func (b *Broker) await(id string, timeout time.Duration, conditionLocked func(*instance) bool) bool {
+	for expired := time.After(timeout); ; {
+		b.mu.Lock()
+		in, changed := b.instances[id], b.changed.Wait()
+		done := in == nil || conditionLocked(in)
+		b.mu.Unlock()
+		if done || b.ctx.Err() != nil {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-b.ctx.Done():
+		case <-expired:
+			return false
+		}
+	}
+}

@@ -1,0 +1,246 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+)
+
+// Names of the variables that find a process again.
+const (
+	envService  = "FAIRLEAD_SERVICE"
+	envRevision = "FAIRLEAD_REVISION"
+	envMinted   = "FAIRLEAD_MINTED"
+	envSlot     = "FAIRLEAD_SLOT"
+	envRound    = "FAIRLEAD_ROUND"
+	envToken    = "FAIRLEAD_ASSIGNMENT" // not a secret: it is valid only with the host's key
+	envPort     = "PORT"
+	envIdentity = "FAIRLEAD_IDENTITY" // directory with the service's certificate
+	envPlane    = "FAIRLEAD_PLANE"    // addresses that serve views
+	envZone     = "FAIRLEAD_ZONE"
+)
+
+// launcher prepares an instance's files and environment, starts its process, and removes the files
+// afterwards. It has no mutable state of its own.
+type launcher struct {
+	cfg         Config
+	dir         *statedir.Dir
+	marker      string // see loadMarker
+	artifacts   *artifacts
+	certs       *certs.Manager
+	selfReports *selfreport.Server
+	relays      *relayList
+}
+
+// prepare fetches the artifact and checks that the command can be run.
+func (l *launcher) prepare(ctx context.Context, t service.Template) error {
+	if err := l.checkTemplate(t); err != nil {
+		return err
+	}
+	if t.Artifact == "" {
+		return nil
+	}
+	_, err := l.artifacts.get(ctx, t.Artifact)
+	if statedir.IsDiskFull(err) {
+		return errcode.New(errcode.Exhausted, "make room on the disk of "+l.dir.Root, "cannot install %s: the disk is full: %w", t.Artifact, err)
+	}
+	return err
+}
+
+// checkTemplate says why a template cannot be run here. It fetches nothing.
+func (l *launcher) checkTemplate(t service.Template) error {
+	if len(t.Command) == 0 {
+		return errcode.New(errcode.Invalid, "", "cannot run an empty command")
+	}
+	for k := range t.Env {
+		if k == "" || strings.ContainsAny(k, "=\x00") || strings.Contains(t.Env[k], "\x00") {
+			return errcode.New(errcode.Invalid, "", "cannot set environment variable %q", k)
+		}
+	}
+	if t.Dir != "" {
+		if st, err := os.Stat(t.Dir); err != nil || !st.IsDir() || !filepath.IsAbs(t.Dir) {
+			return errcode.New(errcode.Invalid, "", "cannot run in %s: there is no such folder on host %q", t.Dir, l.cfg.Name)
+		}
+	}
+	if _, err := process.LookupUser(t.User); err != nil {
+		return err
+	}
+	if t.Artifact != "" {
+		return checkDigest(t.Artifact)
+	}
+	// A relative command without a folder of its own runs in an empty one.
+	dir := t.Dir
+	if dir == "" {
+		dir = l.dir.Path(dirWork)
+	}
+	_, err := process.FindCommand(t.Command[0], dir, cmp.Or(t.Env["PATH"], l.cfg.Path))
+	return err
+}
+
+func (l *launcher) newInstance(r record) *instance {
+	return &instance{
+		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
+		output: &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log"), MaxSize: l.cfg.LogMax},
+		poke:   make(chan struct{}, 1), gone: make(chan struct{}),
+		state: workload.InstanceStarting,
+	}
+}
+
+// folderFor names an instance's folder: below the host's own, or, for another
+// user, where that one can reach it without passing the host's.
+func (l *launcher) folderFor(id string, user *process.User) (string, error) {
+	if user == nil {
+		return l.dir.Path(dirWork, id), nil
+	}
+	if err := process.MakeUserRoot(l.cfg.UserDir); err != nil {
+		return "", err
+	}
+	return l.cfg.UserDir + "/" + id, nil
+}
+
+func (l *launcher) start(ctx context.Context, in *instance, user *process.User) error {
+	t := in.rec.Assignment.Template
+	f, err := process.MakeDirs(in.rec.Folder, user)
+	if err != nil {
+		return err
+	}
+	if l.certs.Enabled() {
+		l.certs.Install(ctx, in.rec.certRecipient())
+	}
+	spec := process.Spec{User: user, Dir: f.Work}
+	home := f.Work
+	if user != nil {
+		home = user.Home
+	}
+	if t.Dir != "" {
+		spec.Dir = t.Dir
+	}
+	spec.Env = l.environment(in.rec, home, f.Temp)
+	spec.Args = expandAll(t.Command, spec.Env)
+	if spec.Path, err = l.programFor(ctx, in.rec, spec); err != nil {
+		return err
+	}
+	if spec.Output, err = in.output.Open(); err != nil {
+		return err
+	}
+	defer spec.Output.Close() // the host never writes to it
+	if in.proc, err = process.Start(in.rec.ID, spec); err != nil {
+		return err
+	}
+	in.rec.Pid, in.rec.Start = in.proc.ID()
+	if err := l.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
+		killErr := in.proc.Kill() // an unrecorded process must not keep running
+		_, reapErr := in.proc.Reap(l.cfg.Timing.Kill)
+		return errors.Join(err, killErr, reapErr)
+	}
+	return nil
+}
+
+// programFor is the file to run: the artifact's copy, or the command found.
+func (l *launcher) programFor(ctx context.Context, r record, spec process.Spec) (string, error) {
+	t := r.Assignment.Template
+	if t.Artifact == "" {
+		return process.FindCommand(spec.Args[0], spec.Dir, spec.Env["PATH"])
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	path, err := l.artifacts.get(ctx, t.Artifact)
+	if err != nil || spec.User == nil {
+		return path, err
+	}
+	return copyForUser(path, r.Folder)
+}
+
+// environment of an instance: the clean base, what was declared, and what the
+// host says, which no declaration replaces.
+func (l *launcher) environment(r record, home, tmp string) map[string]string {
+	env := map[string]string{"PATH": l.cfg.Path, "HOME": home, "TMPDIR": tmp, "LANG": "C.UTF-8"}
+	if lang := os.Getenv("LANG"); lang != "" {
+		env["LANG"] = lang
+	}
+	a := r.Assignment
+	maps.Copy(env, a.Template.Env)
+	maps.Copy(env, map[string]string{
+		envPort:             strconv.Itoa(r.Port),
+		envService:          a.Service,
+		envRevision:         a.Revision,
+		envMinted:           a.Minted,
+		envSlot:             a.Slot,
+		envRound:            strconv.Itoa(int(a.Round)),
+		envToken:            a.Token,
+		process.EnvInstance: r.ID,
+		process.EnvHost:     l.marker,
+	})
+	env[envZone] = l.cfg.Zone
+	if l.certs.Enabled() {
+		env[envIdentity] = r.certRecipient().CertDir()
+	}
+	if plane := l.relays.plane(r.ID); len(plane) > 0 {
+		env[envPlane] = strings.Join(plane, ",")
+	}
+	if url := l.selfReports.URL(); url != "" {
+		env[selfreport.EnvURL], env[selfreport.EnvToken] = url, l.selfReports.Token(r.ID)
+	}
+	return env
+}
+
+// sweep removes folders and outputs of instances that are not known.
+func (l *launcher) sweep(known map[string]bool) error {
+	var errs []error
+	for _, dir := range []string{l.dir.Path(dirWork), l.dir.Path(dirLogs), l.cfg.UserDir} {
+		entries, err := os.ReadDir(dir)
+		if err != nil {
+			errs = append(errs, fsutil.IgnoreNotExist(err))
+			continue
+		}
+		for _, e := range entries {
+			id := e.Name()
+			for ext := filepath.Ext(id); ext != ""; ext = filepath.Ext(id) {
+				id = id[:len(id)-len(ext)]
+			}
+			if !known[id] {
+				errs = append(errs, removeTree(filepath.Join(dir, e.Name())))
+			}
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("cannot sweep the host's folder: %w", err)
+	}
+	return nil
+}
+
+// removeTree removes a folder, read-only ones inside it included.
+func removeTree(dir string) error {
+	if dir == "" {
+		return nil
+	}
+	err := os.RemoveAll(dir)
+	if err == nil {
+		return nil
+	}
+	werr := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
+		if err == nil && d.IsDir() {
+			return os.Chmod(path, 0o700)
+		}
+		return nil // what cannot be read is reported by the removal
+	})
+	return errors.Join(werr, os.RemoveAll(dir))
+}

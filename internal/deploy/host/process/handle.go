@@ -1,0 +1,109 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Handle holds one process by pidfd, so that its number cannot come to mean
+// another. Wait ends early when the handle is closed.
+type Handle struct {
+	pid   int
+	start uint64
+	file  *os.File // the pidfd
+}
+
+// hold takes hold of a process. A start time of zero means whichever has the
+// number now; otherwise a process that began at another time is os.ErrNotExist.
+func hold(pid int, start uint64) (*Handle, error) {
+	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
+	if err != nil {
+		return nil, fmt.Errorf("cannot hold process %d: %w", pid, err)
+	}
+	h := &Handle{pid: pid, start: start, file: os.NewFile(uintptr(fd), "pidfd")}
+	p, err := Stat(pid) // after the pidfd: what it shows is what is held, or that has ended
+	if err == nil && (start != 0 && p.Start != start || p.Exited() && start != 0) {
+		err = os.ErrNotExist
+	}
+	if err != nil {
+		h.Close()
+		return nil, fmt.Errorf("cannot hold process %d: %w", pid, err)
+	}
+	h.start = p.Start
+	return h, nil
+}
+
+// wait returns nil when the process has ended, and an error when the handle was closed.
+func (h *Handle) wait() error {
+	conn, err := h.file.SyscallConn()
+	if err != nil {
+		return err
+	}
+	return conn.Read(func(fd uintptr) bool { return readable(int(fd)) })
+}
+
+func readable(fd int) bool {
+	fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
+	n, err := unix.Poll(fds, 0)
+	return err == nil && n == 1
+}
+
+// signal sends sig; a process that has ended is no error.
+func (h *Handle) signal(sig unix.Signal) error {
+	conn, err := h.file.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var serr error
+	if err := conn.Control(func(fd uintptr) { serr = unix.PidfdSendSignal(int(fd), sig, nil, 0) }); err != nil {
+		return err
+	}
+	if serr != nil && !errors.Is(serr, unix.ESRCH) {
+		return fmt.Errorf("cannot send %v to process %d: %w", sig, h.pid, serr)
+	}
+	return nil
+}
+
+// Close releases the handle without affecting the process.
+func (h *Handle) Close() { _ = h.file.Close() } // a pidfd has nothing to flush
+
+// Kill sends SIGKILL unless the PID has been reused, and waits for the exit until the deadline.
+func (p Info) Kill(deadline time.Time) error {
+	h, err := hold(p.PID, p.Start)
+	if err != nil {
+		return nil // already exited
+	}
+	defer h.Close()
+	if err := h.signal(unix.SIGKILL); err != nil {
+		return err
+	}
+	_ = h.file.SetReadDeadline(deadline) // callers that depend on the exit check again
+	_ = h.wait()
+	return nil
+}
+
+// Wait blocks until the process exits. It returns false if the handle is closed first, which
+// cancelling ctx also does.
+func (h *Handle) Wait(ctx context.Context) bool {
+	stop := context.AfterFunc(ctx, h.Close)
+	err := h.wait()
+	return stop() && err == nil
+}
+
+// OpenPeer opens the process that a peer claims to be. It returns nil if the process is on another
+// machine, in another PID namespace, or gone. If the PID has been reused, the exit of the process
+// that now has it still proves that the peer has exited.
+func OpenPeer(bootID, pidNamespace string, pid int) *Handle {
+	boot, bootErr := BootID()
+	namespace, err := os.Readlink("/proc/self/ns/pid")
+	if bootErr != nil || err != nil || pid <= 0 || boot != bootID || namespace != pidNamespace {
+		return nil
+	}
+	h, _ := hold(pid, 0) // nil on failure
+	return h
+}
