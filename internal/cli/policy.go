@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"fmt"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -10,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 type policyCmd struct {
@@ -57,6 +59,10 @@ func (cmd *policySetCmd) Run(c *call) error {
 	resp, err := cl.SetPolicy(c.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: cmd.Name, Policy: m, Force: cmd.Force}))
 	if err != nil {
 		return remote(err)
+	}
+	if p := resp.Msg.GetPolicy().GetProtocol(); p != string(view.HTTP) {
+		fmt.Fprintf(c.env.Stderr, "warning: the gateway does not support protocol %q and will reject requests for %s; "+
+			"clients must use the resolver or the agent\n", p, cmd.Name)
 	}
 	if !c.out.table() {
 		return c.out.message(resp.Msg)

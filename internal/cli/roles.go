@@ -3,9 +3,11 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -40,6 +42,20 @@ func orDefault(s, otherwise string) string {
 
 type dwellFlag struct {
 	ReadyDwell time.Duration `name:"ready-dwell" placeholder:"3s" default:"3s" help:"How long an instance must be live without a break to be ready. Shorter finds less of what fails soon after its start. Default: ${default}."`
+}
+
+type regionFlag struct {
+	Region regionName `name:"region" placeholder:"NAME" help:"Region of this cluster, such as eu-west. It is stored at the first start and cannot be changed."`
+}
+
+type regionName string
+
+// Validate is called by the parser.
+func (r regionName) Validate() error {
+	if r != "" && !naming.IsLabel(string(r)) {
+		return fmt.Errorf("invalid region %q: use up to 63 lowercase letters, digits and hyphens", r)
+	}
+	return nil
 }
 
 type reconnectFlag struct {
@@ -90,6 +106,7 @@ type upCmd struct {
 	dwellFlag
 	artifactsFlag
 	reconnectFlag
+	regionFlag
 	bodyFlag
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Where requests come. Default: ${default}."`
 	Poll          string        `name:"poll" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Where hosts dial the gateway. Default: ${default}."`
@@ -104,7 +121,7 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *call) error {
 	return started(c.env.Roles.Up(c.ctx, options.Up{
-		Process: c.process(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), Plane: options.Plane{Store: cmd.Store, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, Poll: cmd.Poll,
+		Process: c.process(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), Plane: options.Plane{Store: cmd.Store, Region: string(cmd.Region), ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, Poll: cmd.Poll,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -114,6 +131,7 @@ type controlCmd struct {
 	dwellFlag
 	artifactsFlag
 	reconnectFlag
+	regionFlag
 	Authority    string `name:"authority" placeholder:"DIR" help:"Folder of the key that signs identities; all controls of one store have the same, shared or copied. Default: authority in the data folder."`
 	Bucket       string `name:"bucket" placeholder:"DIR" help:"Folder of the artifacts; all controls of one store share it. Default: bucket in the data folder."`
 	Advertise    string `name:"advertise" placeholder:"ADDR" help:"Where other controls and gateways reach the API. Default: where it listens."`
@@ -125,7 +143,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *call) error {
 	return started(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.process(cmd.logFlags), API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		Plane: options.Plane{Store: cmd.Store, Authority: cmd.Authority, Bucket: cmd.Bucket, Advertise: cmd.Advertise, NewAuthority: cmd.NewAuthority, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		Plane: options.Plane{Store: cmd.Store, Region: string(cmd.Region), Authority: cmd.Authority, Bucket: cmd.Bucket, Advertise: cmd.Advertise, NewAuthority: cmd.NewAuthority, ReadyDwell: cmd.ReadyDwell, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

@@ -64,11 +64,13 @@ func (c *controlRole) assemble() {
 		Refused: refusals.subscription, Floor: admission.Floor(c.plane.ReconnectFloor),
 		Peer: peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
 	})
+	c.views.SetRegion(c.plane.Region)
 	c.p.ops.Registry().MustRegister(c.views.Collector())
 	leases := lease.New(lease.Config{
 		CheckPort: checkPort, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	c.discovery = engine.New(engine.Config{
+Region: c.plane.Region,
 		Store: c.store, Bucket: c.bucket, Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Lead) []source.Source {
 			return []source.Source{

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/region"
 )
 
 // controlRole is the control plane of one process: store, authority, bucket,
@@ -83,6 +84,9 @@ func (c *controlRole) open(ctx context.Context, api string) error {
 		return err
 	}
 	c.closings = append(c.closings, c.authority.Close)
+	if c.plane.Region, err = region.Ensure(ctx, c.store, c.plane.Region); err != nil {
+		return err
+	}
 	if err := c.openIdentity(api); err != nil {
 		return err
 	}

@@ -45,6 +45,8 @@ type Plane struct {
 	// MaxArtifacts is how many bytes of artifacts are stored before those that
 	// nothing names are collected early; zero means without a bound.
 	MaxArtifacts int64
+	// Region names the region of a new cluster. Empty accepts the stored region.
+	Region string
 	// ReconnectFloor is the minimum number of subscribers admitted per 10 s; zero means 500.
 	ReconnectFloor int
 }

@@ -22,12 +22,12 @@ import (
 )
 
 // A file is one header line, "KIND FORMAT sha256:HEX LENGTH", and then a body, of
-// which the header gives checksum and length. Body 1 is JSON.
+// which the header gives checksum and length.
 type Format struct {
 	Magic       string
 	Description string // it holds, for people
-	Version     int    // that is written; earlier ones are read too
-	// Of formats beyond 1; nil where there is none.
+	Version     int    // files of any other version are set aside
+	// Marshal and Unmarshal encode the body. The default is JSON.
 	Marshal   func(any) ([]byte, error)
 	Unmarshal func(body []byte, into any) error
 }
@@ -37,7 +37,7 @@ var errNewer = errors.New("the file was written by a newer program")
 // Encode makes the content of a file.
 func (k Format) Encode(x any) ([]byte, error) {
 	marshal := json.Marshal
-	if k.Version > 1 {
+	if k.Marshal != nil {
 		marshal = k.Marshal
 	}
 	body, err := marshal(x)
@@ -70,14 +70,14 @@ func (k Format) Decode(b []byte, into any) error {
 	if version > k.Version {
 		return fmt.Errorf("cannot read %s of format %d: %w", k.Description, version, errNewer)
 	}
-	if version < 1 || len(body) != length {
+	if version != k.Version || len(body) != length {
 		return fmt.Errorf("cannot read %s: format %d with %d of %d bytes", k.Description, version, len(body), length)
 	}
 	if got := sha256.Sum256(body); sum != hex.EncodeToString(got[:]) {
 		return fmt.Errorf("cannot read %s: its checksum does not agree", k.Description)
 	}
 	unmarshal := json.Unmarshal
-	if version > 1 {
+	if k.Unmarshal != nil {
 		unmarshal = k.Unmarshal
 	}
 	if err := unmarshal(body, into); err != nil {

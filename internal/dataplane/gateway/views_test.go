@@ -199,3 +199,22 @@ func TestARequestIsAnsweredByWhoIsOutWhereNobodyElseHasACreditHere(t *testing.T)
 		t.Errorf("answered by %v", got)
 	}
 }
+
+func TestGateway_RejectsProtocolsOtherThanHTTP(t *testing.T) {
+	held := &views{}
+	r := newRig(t, func(c *gateway.Config) { c.Views = held })
+	h := r.host("h1")
+	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.backend(named("a"))}, 4)
+	r.tables.publish(1, route("hello", 1))
+	h.synced()
+	for i, protocol := range []view.Protocol{view.HTTP2, view.GRPC, view.TCP, view.HTTP} {
+		v := says(uint64(i+1), map[string]int{"a": 1000})
+		v.Protocol = protocol
+		held.publish(v)
+		if resp, body := r.get("hello.localhost", "/"); protocol != view.HTTP {
+			wantAnswer(t, resp, body, http.StatusNotImplemented, "unsupported-protocol")
+		} else if body != "a" {
+			t.Errorf("http: got %d %q", resp.StatusCode, body)
+		}
+	}
+}

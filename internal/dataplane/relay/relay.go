@@ -130,11 +130,11 @@ func (c *Config) fill() {
 // restore serves what is on disk.
 func (r *Relay) restore() {
 	r.server.SetDoors(r.loadDoors())
-	e := r.held.Epoch()
+	e, region := r.held.LastWelcome()
 	if e.Zero() {
 		return
 	}
-	r.Welcomed(e, "")
+	r.Welcomed(e, region)
 	now := r.cfg.Clock()
 	for _, v := range r.held.Status().Views {
 		r.wanted[v.Service] = now

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -108,6 +109,9 @@ func Open(cfg Config) (*Client, error) {
 		h.noteLocked(n)
 	}
 	if loaded.Found {
+		for i, r := range snapshot.Routes {
+			snapshot.Routes[i] = wire.ReparseRoute(r)
+		}
 		h.held = routetable.Restore(snapshot, cfg.Refuse)
 		h.kept, h.heard, h.fromDisk = h.held, loaded.ModTime, h.held.Told()
 		h.table.Store(h.held.Serving())

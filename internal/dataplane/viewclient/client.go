@@ -20,7 +20,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
-	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -98,7 +97,7 @@ type Client struct {
 	mu        sync.Mutex
 	wanted    map[string]bool // nil: nobody said yet
 	held      map[string]*holding
-	marks     fence.Marks
+	marks     upstreamMarks
 	keptMarks int             // of marks, how many heeds are on disk
 	heeds     int             // how often marks changed
 	gone      map[string]bool // :: service → its file is to be removed
@@ -369,7 +368,7 @@ func (h *Client) Run(ctx context.Context) error {
 }
 
 // heed checks the epoch that a leader shows, and keeps it.
-func (h *Client) heed(e view.Epoch, authenticated bool) error {
+func (h *Client) heed(e view.Epoch, region string, authenticated bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	marks, foreign, err := h.marks.Heed(e, authenticated)
@@ -383,7 +382,7 @@ func (h *Client) heed(e view.Epoch, authenticated bool) error {
 		h.heeds++
 		notify.Signal(h.dirty)
 	}
-	h.marks = marks
+	h.marks = upstreamMarks{marks, region}
 	return nil
 }
 

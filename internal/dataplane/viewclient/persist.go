@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/fence"
 )
 
 const (
@@ -24,11 +25,17 @@ const (
 
 var (
 	doorsFile = cachefile.Format{Magic: "fairlead-doors", Description: "the relays", Version: 1}
-	marksFile = cachefile.Format{Magic: "fairlead-marks", Description: "the marks", Version: 1}
+	marksFile = cachefile.Format{Magic: "fairlead-marks", Description: "the marks", Version: 2}
 	viewFile  = cachefile.Format{
-		Magic: "fairlead-view", Description: "the view", Version: 2, Marshal: marshalView, Unmarshal: unmarshalView,
+		Magic: "fairlead-view", Description: "the view", Version: 3, Marshal: marshalView, Unmarshal: unmarshalView,
 	}
 )
+
+// upstreamMarks is the content of marksFile. A relay needs the region to serve from its cache.
+type upstreamMarks struct {
+	fence.Marks `json:"marks"`
+	Region      string `json:"region,omitempty"`
+}
 
 // pathOf a service's file; any name makes one.
 func (h *Client) pathOf(service string) string {

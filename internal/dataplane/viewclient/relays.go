@@ -198,11 +198,11 @@ func (h *Client) keepDoors() error {
 	return err
 }
 
-// Epoch is the highest of the incarnation that was heard last; zero is none.
-func (h *Client) Epoch() view.Epoch {
+// LastWelcome returns the epoch and region last received, or those on disk after a restart.
+func (h *Client) LastWelcome() (e view.Epoch, region string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.marks.Last()
+	return h.marks.Last(), h.marks.Region
 }
 
 // Told is a service's view as the plane sent it; nil where none is held.

@@ -267,7 +267,7 @@ func (s *viewSession) welcomed(w *pb.SubscribeWelcome, again bool) error {
 	if again && e.Incarnation == "" {
 		e.Incarnation, w.Region = s.epoch.Load().Incarnation, s.region
 	}
-	if err := s.h.heed(e, ok && s.h.cfg.Authenticated(p)); err != nil {
+	if err := s.h.heed(e, w.GetRegion(), ok && s.h.cfg.Authenticated(p)); err != nil {
 		return err
 	}
 	s.epoch.Store(&e)

@@ -4,142 +4,62 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"fmt"
 
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Body 2 of a view is the snapshot in JSON without what was told of endpoints,
-// its length before it, and then these endpoints: their number, and of each its
-// fields in their order, strings with their length before them. They are most of a
-// file, and a caller that starts reads hundreds of files before its first request.
-
-var errTruncated = errors.New("it ends in the middle of an endpoint")
-
+// marshalView encodes a viewcache.ServiceSnapshot as a length-prefixed JSON header followed by the
+// view as a full ViewChange. Because the view is stored in its wire format, an upgraded program
+// can read fields that the writer did not recognize.
 func marshalView(x any) ([]byte, error) {
-	s, ok := x.(viewcache.ServiceSnapshot)
-	if !ok {
-		return nil, fmt.Errorf("a %T is no view", x)
-	}
-	endpoints := s.Told.Endpoints
-	s.Told.Endpoints = nil
-	rest, err := json.Marshal(s)
+	s := x.(viewcache.ServiceSnapshot)
+	v := s.Told
+	s.Told = view.Service{Name: v.Name, Version: v.Version, Epoch: v.Epoch}
+	header, err := json.Marshal(s)
 	if err != nil {
 		return nil, err
 	}
-	b := append(binary.AppendUvarint(make([]byte, 0, len(rest)+120*len(endpoints)+20), uint64(len(rest))), rest...)
-	b = binary.AppendUvarint(b, uint64(len(endpoints)))
-	for i := range endpoints {
-		b = appendEndpoint(b, &endpoints[i])
-	}
-	return b, nil
+	b := append(binary.AppendUvarint(nil, uint64(len(header))), header...)
+	return proto.MarshalOptions{}.MarshalAppend(b, wire.ChangeProto(viewdiff.NewChange(nil, &v), v.Epoch))
 }
 
-func appendEndpoint(b []byte, e *view.Endpoint) []byte {
-	for _, s := range [...]string{e.ID, e.Revision, e.Address, e.Zone} {
-		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
-	}
-	b = binary.AppendVarint(b, int64(e.Weight))
-	b = append(binary.AppendUvarint(b, uint64(len(e.Verdict))), e.Verdict...)
-	if e.HealthUnknown {
-		return append(b, 1)
-	}
-	return append(b, 0)
-}
-
-// dormant is a view as its file says it: what was told of endpoints is still to
-// be read, which need not be before somebody asks.
+// dormant is a view file of which only the header is decoded. The rest is decoded on first use,
+// because a starting client may load hundreds of files before its first request.
 type dormant struct {
 	viewcache.ServiceSnapshot
-	endpoints []byte // nil: they are read
+	content []byte
 }
 
-// UnmarshalJSON reads body 1.
-func (d *dormant) UnmarshalJSON(b []byte) error { return json.Unmarshal(b, &d.ServiceSnapshot) }
-
 func unmarshalView(body []byte, into any) error {
-	d, ok := into.(*dormant)
-	if !ok {
-		return fmt.Errorf("a %T is no view", into)
-	}
 	length, n := binary.Uvarint(body)
 	if n <= 0 || length > uint64(len(body)-n) {
-		return errTruncated
+		return errors.New("the header is truncated")
 	}
-	d.endpoints = body[n+int(length):]
+	d := into.(*dormant)
+	d.content = body[n+int(length):]
 	return json.Unmarshal(body[n:n+int(length)], &d.ServiceSnapshot)
 }
 
-// wake reads the endpoints.
+// wake decodes the view and verifies its digest.
 func (d *dormant) wake() error {
-	if d.endpoints == nil {
-		return nil
+	var p pb.ViewChange
+	if err := proto.Unmarshal(d.content, &p); err != nil {
+		return err
 	}
-	r := reader{rest: string(d.endpoints)} // every string is a part of this one
-	count := r.number()
-	if count > uint64(len(r.rest)) { // an endpoint has at least a byte
-		return errTruncated
+	c, err := wire.Change(&p, d.Told.Version.Region, d.Told.Epoch)
+	if err != nil {
+		return err
 	}
-	endpoints := make([]view.Endpoint, count)
-	for i := range endpoints {
-		endpoints[i] = r.endpoint()
+	v, err := viewdiff.Apply(nil, c)
+	if err != nil {
+		return err
 	}
-	if r.failed || r.rest != "" {
-		return errTruncated
-	}
-	d.Told.Endpoints, d.endpoints = endpoints, nil
+	d.Told = *v
 	return nil
-}
-
-// reader takes fields from the front of rest.
-type reader struct {
-	rest   string
-	failed bool
-}
-
-func (r *reader) endpoint() (e view.Endpoint) {
-	e.ID, e.Revision, e.Address, e.Zone = r.text(), r.text(), r.text(), r.text()
-	weight := r.number()
-	e.Weight = int(int64(weight>>1) ^ -int64(weight&1)) // as binary.Varint
-	e.Verdict = verdict(r.text())
-	e.HealthUnknown = r.number() == 1
-	return e
-}
-
-func (r *reader) number() (x uint64) {
-	for shift := 0; shift < 64; shift += 7 {
-		if r.rest == "" {
-			break
-		}
-		b := r.rest[0]
-		r.rest = r.rest[1:]
-		x |= uint64(b&0x7f) << shift
-		if b < 0x80 {
-			return x
-		}
-	}
-	r.failed = true
-	return 0
-}
-
-func (r *reader) text() string {
-	n := r.number()
-	if n > uint64(len(r.rest)) {
-		r.failed, r.rest = true, ""
-		return ""
-	}
-	s := r.rest[:n]
-	r.rest = r.rest[n:]
-	return s
-}
-
-// verdict without a string of its own.
-func verdict(s string) view.Verdict {
-	for _, v := range [...]view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
-		if s == string(v) {
-			return v
-		}
-	}
-	return view.Verdict(s)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -26,19 +27,22 @@ func whole(t testing.TB) viewcache.ServiceSnapshot {
 			switch x := v.Field(f); x.Kind() {
 			case reflect.String:
 				x.SetString(v.Type().Field(f).Name + string(rune('a'+i)))
-			case reflect.Int:
-				x.SetInt(int64(-7 + 1000*i + f))
+			case reflect.Int, reflect.Int32:
+				x.SetInt(int64(1000*i + f))
 			case reflect.Bool:
 				x.SetBool(i == 0)
 			default:
 				t.Fatalf("the field %s is of a kind that the file does not know", v.Type().Field(f).Name)
 			}
 		}
+		s.Told.Endpoints[i].Verdict, s.Told.Endpoints[i].Unrecognized = view.Degraded, "\xa8\x06\x01"
 	}
+	s.Told.Epoch = view.Epoch{Incarnation: "i", Number: 1}
 	s.Told.Name, s.Told.Version = "a/b", view.Version{Region: "r", Incarnation: "i", Epoch: 1, Counter: 2}
 	s.Told.Marks = []view.ZoneMark{{Group: "g", DegradedConfidence: true, Counted: 3, In: 1}}
 	s.Kept = []view.Endpoint{{ID: "kept", Weight: 1000}}
 	s.Objection, s.Tops = "because", []view.Version{s.Told.Version}
+	viewdiff.Seal(&s.Told, nil)
 	return s
 }
 
@@ -60,7 +64,7 @@ func TestAViewsFileSaysEveryFieldOfAnEndpoint(t *testing.T) {
 	}
 }
 
-func TestAViewThatAnEarlierProgramKeptIsRead(t *testing.T) {
+func TestViewFile_EarlierFormatIsSetAside(t *testing.T) {
 	folder := t.TempDir()
 	want := whole(t)
 	want.Told.Name = "a"
@@ -75,7 +79,7 @@ func TestAViewThatAnEarlierProgramKeptIsRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if v := h.View("a"); v == nil || len(v.Endpoints) != 3 {
+	if v := h.View("a"); v != nil || len(h.Status().Notes) == 0 {
 		t.Errorf("holds %+v, notes %q", v, h.Status().Notes)
 	}
 }

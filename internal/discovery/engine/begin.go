@@ -166,7 +166,7 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 	t.reg = registry.New(top - 1)
 	e := t.lead.Epoch()
 	from = max(from, last-rebuildFrom)
-	t.eval = evaluate.New(view.Version{Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
+	t.eval = evaluate.New(view.Version{Region: t.p.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
 	t.eval.Prober = t.probing.name
 	t.first = last + 1
 	t.ingest = evidence.New(last, watchFor)

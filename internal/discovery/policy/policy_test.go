@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestAPolicyThatIsWrongIsRefusedWithWhatToSay(t *testing.T) {
@@ -59,6 +60,28 @@ func TestWhatAPolicyGivesUpIsSaid(t *testing.T) {
 		p.Guard = x.guard
 		if d := strings.Join(p.Dangers(), "\n"); p.Check() != nil || !strings.Contains(d, x.says) {
 			t.Errorf("%+v: %q, %v", x.guard, d, p.Check())
+		}
+	}
+}
+
+func TestCheck_ProtocolAndLabels(t *testing.T) {
+	for _, c := range []struct {
+		protocol   view.Protocol
+		key, value string
+		valid      bool
+	}{
+		{view.GRPC, "app.kubernetes.io/name", "Web_1.2", true},
+		{view.TCP, "canary", "", true},
+		{"udp", "a", "b", false},
+		{view.HTTP, "", "b", false},
+		{view.HTTP, "a/b/c", "b", false},
+		{view.HTTP, "a", "b\n", false},
+		{view.HTTP, "a", strings.Repeat("b", 64), false},
+	} {
+		p := DefaultPolicy()
+		p.Protocol, p.Labels = c.protocol, map[string]string{c.key: c.value}
+		if err := p.Check(); (err == nil) != c.valid {
+			t.Errorf("%+v: %v", c, err)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"math"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -93,6 +94,15 @@ func Route(p *pb.Route) routetable.Route {
 		})
 	}
 	return r
+}
+
+// ReparseRoute decodes the fields of a cached route that were unrecognized when it was written.
+func ReparseRoute(r routetable.Route) routetable.Route {
+	var p pb.Route
+	if b, err := proto.Marshal(RouteProto(r)); err != nil || proto.Unmarshal(b, &p) != nil {
+		return r
+	}
+	return Route(&p)
 }
 
 func limitsProto(l routetable.Limits) *pb.Limits {

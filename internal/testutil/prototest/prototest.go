@@ -1,0 +1,73 @@
+// Package prototest simulates the messages of a newer server.
+package prototest
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+)
+
+// Newer sets every field of m, using undefined enum values, and adds an unknown field to every
+// message in it. It fails the test on fields whose encoding order is not stable.
+func Newer[M proto.Message](t testing.TB, m M) M {
+	r := m.ProtoReflect()
+	for i := range r.Descriptor().Fields().Len() {
+		switch f := r.Descriptor().Fields().Get(i); {
+		case f.Name() == "labels" || f.Name() == "env": // maps that every client knows
+			for _, k := range []string{"b", "", "a"} {
+				r.Mutable(f).Map().Set(protoreflect.ValueOf(k).MapKey(), protoreflect.ValueOf(k))
+			}
+		case f.IsMap() || f.ContainingOneof() != nil || int(f.Number()) > r.Descriptor().Fields().Len():
+			t.Fatalf("%s: a new field must take the next number and not be a map or oneof", f.FullName())
+		case f.IsList():
+			list := r.Mutable(f).List()
+			list.Append(value(t, f, list.NewElement()))
+		default:
+			r.Set(f, value(t, f, r.NewField(f)))
+		}
+	}
+	if r.Descriptor().ParentFile().Package() == "fairlead.v1" {
+		r.SetUnknown(protowire.AppendString(protowire.AppendTag(nil, 100, protowire.BytesType), "\xff"))
+	}
+	return m
+}
+
+func value(t testing.TB, f protoreflect.FieldDescriptor, zero protoreflect.Value) protoreflect.Value {
+	if f.Message() != nil {
+		Newer(t, zero.Message().Interface())
+		return zero
+	}
+	n := f.Number()
+	return protoreflect.ValueOf(map[string]any{
+		"string": string(f.Name()), "bool": true, "enum": protoreflect.EnumNumber(99),
+		"int32": int32(-n), "int64": int64(-n), "uint32": uint32(n), "uint64": uint64(n),
+	}[f.Kind().String()])
+}
+
+// Bytes returns the deterministic encoding of m.
+func Bytes(t testing.TB, m proto.Message) []byte {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+// NewerView returns a full view built with Newer. Its digest is computed from the protobuf
+// library's encoding, independently of package canonical.
+func NewerView(t testing.TB, service string) *pb.ViewChange {
+	e, z, a := Newer(t, &pb.Endpoint{}), Newer(t, &pb.ZoneMark{}), Newer(t, &pb.ViewAttributes{})
+	a.AllowedCallers = []string{"caller/*", "relay/*"}
+	p := &pb.ViewChange{Service: service}
+	var d viewdiff.Digest
+	for prefix, m := range map[byte]proto.Message{'s': p, 'e': e, 'z': z, 'a': a} {
+		d = d.Add(viewdiff.Hash(append([]byte{prefix}, Bytes(t, m)...)))
+	}
+	p.Counter, p.Put, p.Marks, p.Attributes, p.Digest = 1, []*pb.Endpoint{e}, []*pb.ZoneMark{z}, a, d.Bytes()
+	return p
+}
