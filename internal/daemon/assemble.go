@@ -70,8 +70,8 @@ func (c *controlRole) assemble() {
 		CheckPort: checkPort, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	c.discovery = engine.New(engine.Config{
-Region: c.plane.Region,
-		Store: c.store, Bucket: c.bucket, Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+		Region: c.plane.Region,
+		Store:  c.store, Bucket: c.bucket, Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Lead) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.Snapshots()},

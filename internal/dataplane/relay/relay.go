@@ -130,11 +130,11 @@ func (c *Config) fill() {
 // restore serves what is on disk.
 func (r *Relay) restore() {
 	r.server.SetDoors(r.loadDoors())
-	e, region := r.held.LastWelcome()
+	e := r.held.Epoch()
 	if e.Zero() {
 		return
 	}
-	r.Welcomed(e, region)
+	r.Welcomed(e, r.held.Region())
 	now := r.cfg.Clock()
 	for _, v := range r.held.Status().Views {
 		r.wanted[v.Service] = now

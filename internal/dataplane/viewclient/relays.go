@@ -198,11 +198,18 @@ func (h *Client) keepDoors() error {
 	return err
 }
 
-// LastWelcome returns the epoch and region last received, or those on disk after a restart.
-func (h *Client) LastWelcome() (e view.Epoch, region string) {
+// Epoch returns the epoch last received, or the one on disk after a restart.
+func (h *Client) Epoch() view.Epoch {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.marks.Last(), h.marks.Region
+	return h.marks.Last()
+}
+
+// Region returns the region that came with Epoch.
+func (h *Client) Region() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.marks.Region
 }
 
 // Told is a service's view as the plane sent it; nil where none is held.

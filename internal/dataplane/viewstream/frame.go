@@ -26,6 +26,7 @@ type frame struct {
 	base, to *view.Service // base may be nil
 	under    view.Epoch    // of the welcome that it is sent after
 	nature   viewdiff.ChangeKind
+	removed  []view.Removal // since base, oldest first
 
 	single sync.Once
 	msg    grpc.PreparedMsg
@@ -37,7 +38,7 @@ type frame struct {
 }
 
 func (f *frame) proto() *pb.ViewChange {
-	change := viewdiff.NewChange(f.base, f.to)
+	change := viewdiff.NewChange(f.base, f.to, f.removed...)
 	change.Nature = f.nature
 	return wire.ChangeProto(change, f.under)
 }

@@ -89,22 +89,25 @@ func (t *topic) frame(base *view.Service, digest viewdiff.Digest, under view.Epo
 	}
 	f := t.frames[key]
 	if f == nil {
-		f = &frame{base: base, to: t.newest, under: under, nature: t.nature(base)}
+		f = &frame{base: base, to: t.newest, under: under}
+		f.nature, f.removed = t.since(base)
 		t.frames[key] = f
 	}
 	return f
 }
 
-// nature of the way from a view to the newest.
-func (t *topic) nature(base *view.Service) (n viewdiff.ChangeKind) {
+// since returns the combined kind, and the removals, of the retained versions after base.
+func (t *topic) since(base *view.Service) (kind viewdiff.ChangeKind, removed []view.Removal) {
 	if base == nil {
-		return viewdiff.Adds
+		return viewdiff.Adds, nil
 	}
-	for _, r := range slices.Backward(t.recent) {
-		if r.view.Version.Against(base.Version) != view.Newer {
-			break
-		}
-		n |= r.nature
+	i := len(t.recent)
+	for i > 0 && t.recent[i-1].view.Version.Against(base.Version) == view.Newer {
+		i--
 	}
-	return n
+	for _, r := range t.recent[i:] {
+		kind |= r.nature
+		removed = append(removed, r.view.Removed...)
+	}
+	return kind, removed
 }

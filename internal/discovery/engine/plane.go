@@ -101,8 +101,8 @@ func (nobody) End()                                       {}
 
 // Config of a Plane. Store, Bucket and Sources are required.
 type Config struct {
-// Region is published in every view and endpoint. It may be empty.
-Region string
+	// Region is published in every view and endpoint. It may be empty.
+	Region string
 	Store  store.Store
 	Bucket bucket.Bucket
 	// Sources returns the sources of instances for a leadership term.

@@ -35,9 +35,9 @@ type Change struct {
 func (c *Change) Full() bool { return c.Base.Zero() }
 
 // NewChange returns the change from old to s, or a full update if old is nil or from another
-// incarnation. If the change coalesces several versions, skipped holds their Removed lists,
-// oldest first.
-func NewChange(old, s *view.Service, skipped ...[]view.Removal) Change {
+// incarnation. If the change coalesces several versions, history holds their removals, oldest
+// first.
+func NewChange(old, s *view.Service, history ...view.Removal) Change {
 	c := Change{
 		Service: s.Name, To: s.Version, Epoch: s.Epoch, Deleted: s.Deleted, Empty: s.Empty,
 		Shed: s.Shed, Attributes: &s.Attributes, Marks: s.Marks, Digest: DigestOf(s),
@@ -60,7 +60,7 @@ func NewChange(old, s *view.Service, skipped ...[]view.Removal) Change {
 			c.Gone = append(c.Gone, view.Removal{ID: before.ID})
 		}
 	}
-	for _, r := range append(slices.Concat(skipped...), s.Removed...) {
+	for _, r := range slices.Concat(history, s.Removed) {
 		if i, ok := slices.BinarySearchFunc(c.Gone, r, compareRemovals); ok {
 			c.Gone[i] = r
 		}
