@@ -199,7 +199,7 @@ func TestAStoreRestoredFromAnHourAgoStopsNothingThatServes(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.control.again()
-	p.control.waitFor("the store is older than the world")
+	p.control.waitFor("reason=StoreRestored")
 	// The plane follows the store, and what that does not know is served on and named.
 	p.agree("hello", "hello-00001")
 	hello.expect("hello-00001")

@@ -205,7 +205,7 @@ func TestAHostThatIsCutOffFromControlAloneKeepsItsProcessesAsLongAsGatewaysHearI
 	c := p.call("hello", 4, "hello-00001")
 	c.more(50)
 	link.hold()
-	p.control.waitFor("host far is not heard, and polls gateway")
+	p.control.waitFor(`reason=HostPartitioned message="Host far `)
 	time.Sleep(35 * time.Second) // longer than the lease of a host
 	c.more(50)
 	if !alive(before[0].Pid) || len(p.liveOn("hello", "h1")) != 1 || len(p.liveOn("hello", "h2")) != 1 {

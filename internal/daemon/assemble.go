@@ -26,9 +26,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
@@ -49,15 +51,15 @@ func (c *controlRole) assemble() {
 		},
 		Relays: func() []string { return c.views.Doors().Relays },
 		Admit: func(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
-			return c.leader.AdmitHost(ctx, h, kept)
+			return c.deploy.AdmitHost(ctx, h, kept)
 		},
 	})
 	c.gateways = routestream.New(routestream.Config{
 		PeerName: peerName, Log: c.p.log.With("part", "stream"),
 		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
-			return c.leader.AdmitGateway(ctx, g)
+			return c.deploy.AdmitGateway(ctx, g)
 		},
-		Goodbye: func(ctx context.Context, name string) error { return c.leader.GatewayGoodbye(ctx, name) },
+		Goodbye: func(ctx context.Context, name string) error { return c.deploy.GatewayGoodbye(ctx, name) },
 	})
 	refusals := newRefusals(c.p.ops.Registry())
 	c.views = viewstream.New(viewstream.Config{
@@ -81,16 +83,20 @@ func (c *controlRole) assemble() {
 		},
 	})
 	c.witness = ingest.New(ingest.Config{PeerName: peerName, Reporter: c.reporter, Merged: c.merged, Probing: c.probing()})
-	c.leader = controller.New(wired(controller.Config{
-		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdicts{c.discovery}, Callers: c.discovery, Name: processName(), LockIsLease: !c.shared(),
-		Address: advertised(c.plane.Advertise, c.listening), SetGateways: c.hosts.SetGateways, Turned: c.turned,
-		Beside: c.beside,
-		Dwell:  c.plane.ReadyDwell, Logger: c.p.log.With("part", "control"), Metrics: c.p.ops.Registry(),
-	}))
+	deploy := wired(controller.Config{
+		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdicts{c.discovery}, Callers: c.discovery,
+		SetGateways: c.hosts.SetGateways,
+		Dwell:       c.plane.ReadyDwell, Logger: c.p.log.With("part", "control"), Metrics: c.p.ops.Registry(),
+	})
+	c.leader = leader.New(leader.Config{
+		Store: deploy.Store, Name: processName(), Address: advertised(c.plane.Advertise, c.listening),
+		LockIsLease: !c.shared(), OnChange: c.turned, Logger: deploy.Logger,
+	})
+	c.deploy = controller.New(c.leader, deploy)
 	c.drills = newDrills(c)
 	c.api = api.New(api.Config{
 		Drills: c.drills,
-		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: leases,
+		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.deploy, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: leases,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
 		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
@@ -129,10 +135,10 @@ func (c *controlRole) merged(context.Context) (func(*fairleadv1.ReportMergedRequ
 func (c *controlRole) ready() error {
 	other := c.leader.Leader()
 	switch {
-	case c.leader.Leading(), c.leader.IsAbsent(), other.Holder != "" && other.Quiet < heardFor:
+	case c.leader.Leading(), c.leader.Suspended(), other.Holder != "" && other.LeaseAge < heardFor:
 		return nil
 	case other.Holder != "":
-		return fmt.Errorf("this control does not lead, and %s has not renewed its lease for %s", other.Holder, other.Quiet.Round(time.Second))
+		return fmt.Errorf("this control does not lead, and %s has not renewed its lease for %s", other.Holder, other.LeaseAge.Round(time.Second))
 	}
 	return errors.New("this control does not lead, and knows of none that does")
 }
@@ -203,6 +209,7 @@ func (g gatewayReader) States() []routing.GatewayState {
 }
 
 type leaderReader struct {
+	*leader.Elector
 	*controller.Control
 	store     store.Store
 	discovery *engine.Plane
@@ -211,8 +218,8 @@ type leaderReader struct {
 // Alarms are the installation's, or what only a person can settle of a service.
 func (l leaderReader) Alarms(name string) []string {
 	if name == "" {
-		alarms := append(l.Control.Alarms(), l.discovery.Alarms()...)
-		if l.IsAbsent() {
+		alarms := append(alertMessages(l.Control.Alerts()), l.discovery.Alarms()...)
+		if l.Suspended() {
 			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead cluster drill end ends it")
 		} else if !l.Leading() {
 			alarms = append(alarms, standing(l.Leader()))
@@ -227,12 +234,16 @@ func (l leaderReader) Alarms(name string) []string {
 		}
 		return alarms
 	}
-	var alarms []string
-	if text := l.NeedsOperator(name); text != "" {
-		alarms = append(alarms, text)
-	}
+	alarms := alertMessages(l.Control.ServiceAlerts(name))
 	for _, a := range l.discovery.ServiceAlarms(name) {
 		alarms = append(alarms, fmt.Sprintf("%s (since %s)", a.Text, a.Since.Format("15:04:05 UTC")))
 	}
 	return alarms
+}
+
+func alertMessages(alerts []alert.Alert) (out []string) {
+	for _, a := range alerts {
+		out = append(out, a.Message)
+	}
+	return out
 }

@@ -11,15 +11,15 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // trustKey is the record of the authority that a shared store is led under:
 // controls of two authorities would each refuse whom the other let in.
-var trustKey = store.Key{Kind: service.KindLeader, Name: "authority"}
+var trustKey = store.Key{Kind: leader.Kind, Name: "authority"}
 
 type trustRecord struct {
 	Fingerprint string    `json:"fingerprint"`

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -35,7 +36,8 @@ type controlRole struct {
 	bucket    *dir.Bucket
 	hosts     *hostrpc.Server
 	gateways  *routestream.Server
-	leader    *controller.Control
+	leader    *leader.Elector
+	deploy    *controller.Control
 	discovery *engine.Plane
 	views     *viewstream.Server
 	witness   *ingest.Server

@@ -162,7 +162,7 @@ func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	if code, out, errs = fairlead(t, dataB, "rollout", "history", "hello"); code != 0 {
 		t.Errorf("exit %d: what the store knows needs no leader\n%s%s", code, out, errs)
 	}
-	b.waitFor(`msg=leads .*because="who led handed it over"`)
+	b.waitFor(`msg="became leader" .*reason=LeaseReleased`)
 	b.waitFor("this control leads")
 	says(t, dataB, " yes ", "hosts")
 	says(t, dataB, " yes ", "gateways")

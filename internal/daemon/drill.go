@@ -81,7 +81,7 @@ func (d *drills) table() []routing.Standing {
 	for _, r := range d.c.views.Propagations() {
 		published = append(published, r.Service)
 	}
-	return d.c.leader.Standings(published, func(of string) routing.Holding { return d.c.views.Holding(ctx, of, viewstream.MostRows) })
+	return d.c.deploy.Standings(published, func(of string) routing.Holding { return d.c.views.Holding(ctx, of, viewstream.MostRows) })
 }
 
 // may says whether one may begin now.
@@ -128,7 +128,7 @@ func (d *drills) Start(ctx context.Context, length time.Duration) error {
 	if err := d.record(ctx, next, at); err != nil {
 		return fmt.Errorf("cannot record the drill, and it does not begin: %w", err)
 	}
-	if err := d.c.leader.Absent(length); err != nil {
+	if err := d.c.leader.Suspend(length); err != nil {
 		return err
 	}
 	d.last, d.at, d.running, d.end = next, at, true, make(chan struct{})
@@ -144,7 +144,7 @@ func (d *drills) run(last *drill.Drill, at time.Time, early <-chan struct{}) {
 	for {
 		select { // somebody ends it, or it is time to look
 		case <-early:
-			d.c.leader.Present()
+			d.c.leader.Resume()
 			early = nil
 		case <-tick.C:
 		case <-d.ended:
@@ -190,7 +190,7 @@ func (d *drills) see() (over, asks bool) {
 	leads := d.c.leader.Leading()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.last.State == drill.Outage && !d.c.leader.IsAbsent() && leads {
+	if d.last.State == drill.Outage && !d.c.leader.Suspended() && leads {
 		d.last.Answered(d.now())
 	}
 	if d.last.State == drill.Return {

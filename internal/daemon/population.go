@@ -10,20 +10,19 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// beside runs what runs while this control leads: the discovery plane, and what
-// remembers how many subscribers there are.
-func (c *controlRole) beside(ctx context.Context, l controller.Lead) {
+// runDiscovery is the leader task that runs the discovery engine and stores subscriber counts.
+func (c *controlRole) runDiscovery(ctx context.Context, l *leader.Term) {
 	known := c.recall(ctx)
 	c.views.Remember(known.Subscribers, known.Services)
 	var remembering sync.WaitGroup
 	defer remembering.Wait()
 	remembering.Go(func() { c.remember(ctx, l, known) })
-	c.discovery.Run(ctx, l)
+	c.discovery.Run(ctx, l, c.deploy.State())
 }
 
 // population is the record by which the number of subscribers outlives a
@@ -59,7 +58,7 @@ const rememberEvery = 2 * time.Second
 
 // remember stores the population when a service's count changes, or the admission limit changes
 // by 5%.
-func (c *controlRole) remember(ctx context.Context, l controller.Lead, written population) {
+func (c *controlRole) remember(ctx context.Context, l *leader.Term, written population) {
 	floor := admission.Floor(c.plane.ReconnectFloor)
 	for sleep(ctx, rememberEvery) {
 		now := population{Subscribers: c.views.Population(), Services: c.views.SessionCounts()}
@@ -75,7 +74,7 @@ func (c *controlRole) remember(ctx context.Context, l controller.Lead, written p
 	}
 }
 
-func (c *controlRole) writePopulation(ctx context.Context, l controller.Lead, p population) error {
+func (c *controlRole) writePopulation(ctx context.Context, l *leader.Term, p population) error {
 	body, err := json.Marshal(p)
 	if err != nil {
 		return fmt.Errorf("cannot encode the population: %w", err)

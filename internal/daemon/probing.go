@@ -18,7 +18,7 @@ import (
 func (c *controlRole) probing() ingest.Probing {
 	return ingest.Probing{
 		Admit: func(ctx context.Context, hello *pb.ProberHello) error {
-			return c.leader.AdmitProber(ctx, hello.GetName(), wire.Epoch(hello.GetEpoch()))
+			return c.deploy.AdmitProber(ctx, hello.GetName(), wire.Epoch(hello.GetEpoch()))
 		},
 		Begin: func(hello *pb.ProberHello) (ingest.Prober, error) {
 			s, err := c.discovery.Prober(hello.GetName(), hello.GetZone())

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // ready waits until /readyz answers with the code, and returns what it says.
@@ -108,10 +108,10 @@ func TestWhereOthersReachAControl(t *testing.T) {
 }
 
 func TestAStandbySaysWhoLeadsAndWhetherItIsHeard(t *testing.T) {
-	for want, l := range map[string]controller.Leader{
+	for want, l := range map[string]leader.Info{
 		"this control stands by, and knows of none that leads":                         {},
-		"this control stands by: a/1 leads, at h:1":                                    {Holder: "a/1", Address: "h:1", Quiet: time.Second},
-		"this control stands by: a/1 at h:1 led, and has not renewed its lease for 4s": {Holder: "a/1", Address: "h:1", Quiet: 4 * time.Second},
+		"this control stands by: a/1 leads, at h:1":                                    {Holder: "a/1", Address: "h:1", LeaseAge: time.Second},
+		"this control stands by: a/1 at h:1 led, and has not renewed its lease for 4s": {Holder: "a/1", Address: "h:1", LeaseAge: 4 * time.Second},
 	} {
 		if got := standing(l); got != want {
 			t.Errorf("%q, expected %q", got, want)

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -63,7 +64,10 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.local = &http.Server{Handler: identity.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: quiet}
 	c.serving = start(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// 4. The leader, last: whoever it admits must find everything in place.
-	c.leading = start(ctx, c.leader.Run)
+	c.leading = start(ctx, func(ctx context.Context) error {
+		c.leader.Run(ctx, c.deploy.Task(), leader.Task{Run: c.runDiscovery})
+		return nil
+	})
 	c.chores = start(ctx, func(ctx context.Context) error { return c.doChores(ctx, apiAddr) })
 	c.refusing = start(ctx, c.followRefusals)
 	return nil

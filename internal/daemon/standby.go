@@ -15,9 +15,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // turned is told when this control begins to lead and when it ends: whoever
@@ -41,12 +41,12 @@ func (c *controlRole) turned(leads bool) {
 }
 
 // standing says for people what one that stands by knows.
-func standing(l controller.Leader) string {
+func standing(l leader.Info) string {
 	switch {
 	case l.Holder == "":
 		return "this control stands by, and knows of none that leads"
-	case l.Quiet >= heardFor:
-		return fmt.Sprintf("this control stands by: %s at %s led, and has not renewed its lease for %s", l.Holder, l.Address, l.Quiet.Round(time.Second))
+	case l.LeaseAge >= heardFor:
+		return fmt.Sprintf("this control stands by: %s at %s led, and has not renewed its lease for %s", l.Holder, l.Address, l.LeaseAge.Round(time.Second))
 	}
 	return fmt.Sprintf("this control stands by: %s leads, at %s", l.Holder, l.Address)
 }

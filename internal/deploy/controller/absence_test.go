@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -117,7 +118,7 @@ func (r *rig) stillAtHand(c *running) {
 	if s := r.deploySaga("failing"); s.Subject != "failing-00002" || !s.Open() || s.Attempt < 2 || s.Attempt > 20 {
 		r.t.Errorf("what failed and waited: %+v", s)
 	}
-	if alarms := strings.Join(c.Alarms(), "; "); !strings.Contains(alarms, "gateway g2 is not heard") {
+	if alarms := c.Alerts(); !c.hasAlert(controller.ReasonGatewayUnreachable, "gateway", "g2") {
 		r.t.Errorf("alarms: %q", alarms)
 	}
 	choice, err := r.rollback("warm", "")

@@ -101,9 +101,9 @@ func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {
 		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = rejectingHosts{c.Hosts} }})
 		r.deploy("hello", "one")
 		r.serves(20*time.Second, "hello", "hello-00002")
-		r.within(time.Minute, "an alert is raised", func() bool { return len(c.Alarms()) > 0 })
+		r.within(time.Minute, "an alert is raised", func() bool { return len(c.Alerts()) > 0 })
 		r.within(3*time.Minute, "the instance is stopped", func() bool {
-			return len(r.live("hello-00001")) == 0 && len(c.Alarms()) == 0
+			return len(r.live("hello-00001")) == 0 && len(c.Alerts()) == 0
 		})
 	})
 }

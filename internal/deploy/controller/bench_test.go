@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"sync"
 	"testing"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -51,8 +52,8 @@ func (s stillGateways) Changed() <-chan struct{}       { return s.never }
 func steadyTerm(tb testing.TB, n int) *term {
 	tb.Helper()
 	w := &still{never: make(chan struct{}), hosts: []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
-	c := New(Config{Store: memory.Open(memory.Options{}), Hosts: stillHosts{w}, Gateways: stillGateways{w}, Logger: slog.New(slog.DiscardHandler)})
-	m := newMirror(c.cfg.DigestKey)
+	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: stillHosts{w}, Gateways: stillGateways{w}, Logger: slog.New(slog.DiscardHandler)})
+	t := idleTerm(tb, c)
 	var docs []store.Document
 	add := func(kind, name string, v any) {
 		b, err := json.Marshal(v)
@@ -94,12 +95,7 @@ func steadyTerm(tb testing.TB, n int) *term {
 		add(service.KindGateway, g, service.Gateway{Name: g, Serves: v, Keeps: v})
 		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serves: v, Keeps: v})
 	}
-	m.load(docs, uint64(len(docs)))
-	t := &term{
-		c: c, mirror: m, began: time.Now(), clocks: newClocks(), workers: map[string]bool{}, needs: map[string]string{},
-		pauses: map[string]held{}, absent: map[string]time.Duration{}, wake: make(chan struct{}, 1),
-	}
-	t.led = &led{store: c.cfg.Store, mirror: m, mint: c.mint, epoch: view.Epoch{Incarnation: c.cfg.Store.Incarnation(), Number: 1}}
+	t.mirror.load(docs, uint64(len(docs)))
 	return t
 }
 
@@ -109,11 +105,11 @@ func BenchmarkPass(b *testing.B) {
 			t := steadyTerm(b, n)
 			b.ReportAllocs()
 			for b.Loop() {
-				t.forget()
-				t.pass(b.Context(), t.everything())
+				t.reconciler.forget()
+				t.reconciler.pass(b.Context(), t.reconciler.everything())
 			}
-			if len(t.workers) > 0 {
-				b.Fatalf("%d services had work", len(t.workers))
+			if len(t.reconciler.workers) > 0 {
+				b.Fatalf("%d services had work", len(t.reconciler.workers))
 			}
 		})
 	}
@@ -125,7 +121,7 @@ func BenchmarkOffer(b *testing.B) {
 			t := steadyTerm(b, n)
 			for b.Loop() {
 				t.mirror.routesAt++
-				t.offer()
+				t.feed.offer()
 			}
 		})
 	}
@@ -136,13 +132,24 @@ func TestAPassOverUnchangedServicesTakesNoWorkAndGrowsNoFasterThanTheirNumber(t 
 	few, many := steadyTerm(t, 100), steadyTerm(t, 1000)
 	// Allocations stand in for work, because they do not depend on machine speed.
 	allocs := func(of *term) float64 {
-		return testing.AllocsPerRun(3, func() { of.pass(t.Context(), of.everything()) })
+		return testing.AllocsPerRun(3, func() { of.reconciler.pass(t.Context(), of.reconciler.everything()) })
 	}
 	small, large := allocs(few), allocs(many)
-	if len(many.workers) != 0 || len(many.needs) != 0 {
-		t.Errorf("%d services have work, %d need an operator", len(many.workers), len(many.needs))
+	if len(many.reconciler.workers) != 0 || len(many.reconciler.needs) != 0 {
+		t.Errorf("%d services have work, %d need an operator", len(many.reconciler.workers), len(many.reconciler.needs))
 	}
 	if large > 12*small {
 		t.Errorf("a pass allocates %.0f times for 100 services and %.0f times for 1,000", small, large)
 	}
+}
+
+// idleTerm returns a term whose mirror follows the store, but whose controller does not run.
+func idleTerm(tb testing.TB, c *Control) *term {
+	started, task := make(chan struct{}), c.Task()
+	task.Run = func(context.Context, *leader.Term) { close(started) }
+	var running sync.WaitGroup
+	running.Go(func() { leader.New(leader.Config{Store: c.cfg.Store, LockIsLease: true}).Run(tb.Context(), task) })
+	tb.Cleanup(running.Wait)
+	<-started
+	return c.latest.Load()
 }

@@ -3,23 +3,21 @@ package controller_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func TestWhatRunsBesideTheWorkersWritesOnlyWhileItsControlLeads(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		leads := make(chan controller.Lead, 2)
-		edit := func(c *controller.Config) {
-			c.Beside = func(ctx context.Context, l controller.Lead) {
-				leads <- l
-				<-ctx.Done()
-			}
-		}
-		first := r.start(options{standby: true, edit: edit})
+		leads := make(chan *leader.Term, 2)
+		peer := func(_ context.Context, l *leader.Term, _ controller.State) { leads <- l }
+		first := r.start(options{standby: true, peer: peer})
 		l := <-leads
+		synctest.Wait()
 		write := func(body string) error {
 			return l.Commit(t.Context(), []store.Write{{Key: store.Key{Kind: "transition", Name: "x"}, Any: true, Body: []byte(body)}})
 		}
@@ -27,7 +25,7 @@ func TestWhatRunsBesideTheWorkersWritesOnlyWhileItsControlLeads(t *testing.T) {
 			t.Fatalf("a leader cannot write: %v", err)
 		}
 		first.stop()
-		r.start(options{standby: true, edit: edit})
+		r.start(options{standby: true, peer: peer})
 		second := <-leads
 		if err := write("2"); err == nil {
 			t.Error("who does not lead any more has written")

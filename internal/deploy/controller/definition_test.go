@@ -8,7 +8,7 @@ import (
 )
 
 func TestEachKindOfSagaSaysHowItsStepsAreUndoneOrWhyNot(t *testing.T) {
-	j := &job{}
+	j := &executor{}
 	for _, kind := range []string{
 		service.WorkDeploy, service.WorkScale, service.WorkRestart, service.WorkTraffic, service.WorkDelete, service.WorkCollect,
 	} {
@@ -27,7 +27,7 @@ func TestEachKindOfSagaSaysHowItsStepsAreUndoneOrWhyNot(t *testing.T) {
 
 func TestADeployHasItsSixSteps(t *testing.T) {
 	var names []string
-	for _, s := range (&job{}).deploy().Steps {
+	for _, s := range new(deploySaga).definition().Steps {
 		names = append(names, s.Name)
 	}
 	if !slices.Equal(names, []string{"queue", "install", "instances", "ready", "routes", "finalize"}) {

@@ -12,41 +12,48 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// deploy makes one revision serve.
-func (j *job) deploy() saga.Definition {
+// deploySaga creates a revision, starts its instances and routes traffic to it.
+type deploySaga struct {
+	op          *operation
+	readiness   *readiness
+	publisher   *publisher
+	stopper     *stopper
+	starter     *starter
+	handover    *handover
+	provisioner *provisioner
+	dwell       time.Duration
+	warm        time.Duration
+}
+
+func (ds *deploySaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkDeploy, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "queue", Do: j.queue, NoUndo: "a revision's record is kept for a retry, and collected later"},
-			{Name: "install", Do: j.install, Stands: j.installed, Undo: j.stopRevision},
-			{Name: "instances", Do: j.instances, Stands: j.instancesStand, NoUndo: "the undo of install stops what was placed"},
-			{Name: "ready", Do: j.ready, Stands: j.stillReady, NoUndo: "it only looks"},
-			{Name: "routes", Do: j.routes, Stands: j.routesStand, Undo: j.unpublish},
-			{Name: "finalize", Do: j.finalize, NoUndo: "it is one commit: done, or not done"},
+			{Name: "queue", Do: ds.queue, NoUndo: "a revision's record is kept for a retry, and collected later"},
+			{Name: "install", Do: ds.install, Stands: ds.installed, Undo: ds.stopRevision},
+			{Name: "instances", Do: ds.instances, Stands: ds.instancesStand, NoUndo: "the undo of install stops what was placed"},
+			{Name: "ready", Do: ds.ready, Stands: ds.stillReady, NoUndo: "it only looks"},
+			{Name: "routes", Do: ds.routes, Stands: ds.routesStand, Undo: ds.unpublish},
+			{Name: "finalize", Do: ds.finalize, NoUndo: "it is one commit: done, or not done"},
 		},
-		Resume:   j.resumeDeploy,
-		Ending:   j.endDeploy,
+		Resume:   ds.resumeDeploy,
+		Ending:   ds.endDeploy,
 		Terminal: service.IsReleaseFailure,
 	}
 }
 
-// subject is the revision that the run is about.
-func (j *job) subject(r *saga.Run) service.Doc[service.Revision] {
-	return j.snapshot().Revision(r.Record.Subject)
-}
-
 // queue mints the revision: its name, which is that of its request group, its
 // number, and its identity in this life.
-func (j *job) queue(_ context.Context, r *saga.Run) error {
-	s := j.snapshot()
+func (ds *deploySaga) queue(_ context.Context, r *saga.Run) error {
+	s := ds.op.snapshot()
 	d := s.Desired.Value
 	rev := service.Revision{
-		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevision(j.world()), Digest: s.Intent, Force: d.Force,
-		State: service.RevisionPending, Minted: j.minted, CreatedAt: time.Now(), Generation: d.Generation,
+		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevision(ds.op.world()), Digest: s.Intent, Force: d.Force,
+		State: service.RevisionPending, Minted: ds.op.minted, CreatedAt: time.Now(), Generation: d.Generation,
 		Template: d.Template, Round: d.Round,
 	}
 	r.Text("revision %s for generation %d", rev.Name, d.Generation)
-	if old := j.subject(r); old.Exists() {
+	if old := ds.op.subject(r); old.Exists() {
 		if r.Version() == 0 {
 			return fmt.Errorf("revision %s exists already", old.Value.Name)
 		}
@@ -66,16 +73,16 @@ func (j *job) queue(_ context.Context, r *saga.Run) error {
 
 // install places the revision's instances, and has each host check that it can
 // run them.
-func (j *job) install(ctx context.Context, r *saga.Run) error {
-	rev := j.subject(r)
-	parts, _, err := j.wanted(j.snapshot(), rev.Value.Name)
+func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
+	rev := ds.op.subject(r)
+	parts, _, err := desiredRoutes(ds.op.snapshot(), rev.Value.Name)
 	if err == nil {
-		err = j.mayRun(rev.Value.Name, parts)
+		err = ds.handover.mayRun(rev.Value.Name, parts)
 	}
 	if err != nil {
 		return err
 	}
-	placed, err := j.prepareSomewhere(ctx, r, rev.Value)
+	placed, err := ds.prepareSomewhere(ctx, r, rev.Value)
 	if err != nil {
 		return err
 	}
@@ -89,13 +96,13 @@ func (j *job) install(ctx context.Context, r *saga.Run) error {
 // prepareSomewhere places the revision's instances on hosts that can run them.
 // Where a host does not say for long whether it can, another one is asked, for
 // as long as the attempt lasts.
-func (j *job) prepareSomewhere(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
+func (ds *deploySaga) prepareSomewhere(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
-		limit := rev.Template.ReadyDeadline() - time.Since(j.began)
-		n := j.snapshot().Desired.Value.Instances
+		limit := rev.Template.ReadyDeadline() - time.Since(ds.op.started)
+		n := ds.op.snapshot().Desired.Value.Instances
 		var placed service.Revision
-		err := j.await(ctx, r, limit, func() (bool, time.Duration, error) {
-			w := j.withRefusals(j.world())
+		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
+			w := ds.starter.withRefusals(ds.op.world())
 			var err error
 			placed, err = leaveLost(rev, w).Yield(n, w).Grow(n, w)
 			return err == nil, 0, other(err, service.ErrNoHost)
@@ -106,13 +113,13 @@ func (j *job) prepareSomewhere(ctx context.Context, r *saga.Run, rev service.Rev
 		if err != nil {
 			return placed, err
 		}
-		if err = j.prepare(ctx, r, placed); err == nil {
+		if err = ds.starter.prepare(ctx, r, placed); err == nil {
 			return placed, nil
 		}
 		if cause := r.Interrupted(); cause != nil {
 			return placed, cause
 		}
-		if !unsure(err) && !j.refused(placed) || time.Since(j.began) >= rev.Template.ReadyDeadline() {
+		if !unsure(err) && !ds.starter.refused(placed) || time.Since(ds.op.started) >= rev.Template.ReadyDeadline() {
 			return placed, err
 		}
 	}
@@ -156,56 +163,56 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-func (j *job) installed(_ context.Context, r *saga.Run) (bool, error) {
-	rev, w := j.subject(r), j.world()
-	if len(rev.Value.Slots) != j.snapshot().Desired.Value.Instances {
+func (ds *deploySaga) installed(_ context.Context, r *saga.Run) (bool, error) {
+	rev, w := ds.op.subject(r), ds.op.world()
+	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
 		return false, nil
 	}
 	return !slices.ContainsFunc(rev.Value.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
 }
 
-func (j *job) instances(ctx context.Context, r *saga.Run) error {
-	rev := j.subject(r).Value
-	if j.exclusive(rev.Name) {
-		_, plan, err := j.wanted(j.snapshot(), rev.Name)
+func (ds *deploySaga) instances(ctx context.Context, r *saga.Run) error {
+	rev := ds.op.subject(r).Value
+	if ds.op.exclusive(rev.Name) {
+		_, plan, err := desiredRoutes(ds.op.snapshot(), rev.Name)
 		if err != nil {
 			return err
 		}
-		if err := j.giveWay(ctx, r, rev.Name, plan); err != nil {
+		if err := ds.handover.giveWay(ctx, r, rev.Name, plan); err != nil {
 			return err
 		}
 	}
 	r.Text("%s", spread(rev.Slots))
-	return j.assign(ctx, r, rev, rev.Slots)
+	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 
-func (j *job) instancesStand(_ context.Context, r *saga.Run) (bool, error) {
-	if j.exclusive(r.Record.Subject) && len(j.others(r.Record.Subject)) > 0 {
+func (ds *deploySaga) instancesStand(_ context.Context, r *saga.Run) (bool, error) {
+	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.others(r.Record.Subject)) > 0 {
 		return false, nil
 	}
-	return len(j.subject(r).Value.Lost(j.world())) == 0, nil
+	return len(ds.op.subject(r).Value.Lost(ds.op.world())) == 0, nil
 }
 
-func (j *job) ready(ctx context.Context, r *saga.Run) error {
-	rev := j.subject(r).Value
+func (ds *deploySaga) ready(ctx context.Context, r *saga.Run) error {
+	rev := ds.op.subject(r).Value
 	// The release gets its full timeout, however long the platform took to place it.
 	limit := rev.Template.ReadyDeadline()
-	if err := j.awaitReady(ctx, r, rev.Slots, j.judged(rev, rev.Round, false), limit); err != nil {
+	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.judged(rev, rev.Round, false), limit); err != nil {
 		return err
 	}
-	r.Text("%s live for %s and eligible", plural(len(rev.Slots), "instance"), j.c.cfg.Dwell)
+	r.Text("%s live for %s and eligible", plural(len(rev.Slots), "instance"), ds.dwell)
 	return nil
 }
 
-func (j *job) stillReady(_ context.Context, r *saga.Run) (bool, error) {
-	rev := j.subject(r).Value
-	n, _ := j.judged(rev, rev.Round, false).ready(rev.Slots, j.world())
+func (ds *deploySaga) stillReady(_ context.Context, r *saga.Run) (bool, error) {
+	rev := ds.op.subject(r).Value
+	n, _ := ds.readiness.judged(rev, rev.Round, false).ready(rev.Slots, ds.op.world())
 	return n == len(rev.Slots), nil
 }
 
-// wanted is what the catalog is to say once the run's revision is the latest,
+// desiredRoutes is what the catalog is to say once the run's revision is the latest,
 // and the route that says the same to gateways.
-func (j *job) wanted(s *service.Snapshot, latest string) ([]service.CatalogPart, routetable.Route, error) {
+func desiredRoutes(s *service.Snapshot, latest string) ([]service.CatalogPart, routetable.Route, error) {
 	parts, err := s.Parts(latest)
 	if err != nil {
 		return nil, routetable.Route{}, err
@@ -215,20 +222,20 @@ func (j *job) wanted(s *service.Snapshot, latest string) ([]service.CatalogPart,
 
 // routes publishes the plan that finalize will record, and waits for the gateways
 // and for the view.
-func (j *job) routes(ctx context.Context, r *saga.Run) error {
-	s := j.snapshot()
-	parts, plan, err := j.wanted(s, r.Record.Subject)
+func (ds *deploySaga) routes(ctx context.Context, r *saga.Run) error {
+	s := ds.op.snapshot()
+	parts, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
 	others := slices.DeleteFunc(slices.Clone(parts), func(p service.CatalogPart) bool { return p.Revision == r.Record.Subject })
-	if _, err := j.capacityFor(ctx, r, others); err != nil {
+	if _, err := ds.provisioner.capacityFor(ctx, r, others); err != nil {
 		return err
 	}
-	if err := j.publish(ctx, r, plan); err != nil {
+	if err := ds.publisher.publish(ctx, r, plan); err != nil {
 		return err
 	}
-	settlement, err := j.announce(ctx, r)
+	settlement, err := ds.publisher.announce(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -240,9 +247,9 @@ func (j *job) routes(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-func (j *job) routesStand(_ context.Context, r *saga.Run) (bool, error) {
-	s := j.snapshot()
-	_, plan, err := j.wanted(s, r.Record.Subject)
+func (ds *deploySaga) routesStand(_ context.Context, r *saga.Run) (bool, error) {
+	s := ds.op.snapshot()
+	_, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return false, err
 	}
@@ -251,29 +258,93 @@ func (j *job) routesStand(_ context.Context, r *saga.Run) (bool, error) {
 
 // finalize records what is published. Where something else is published by
 // now, what is about to be recorded is published first.
-func (j *job) finalize(ctx context.Context, r *saga.Run) error {
-	s := j.snapshot()
-	parts, plan, err := j.wanted(s, r.Record.Subject)
+func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
+	s := ds.op.snapshot()
+	parts, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
 	if !routetable.SamePlan(s.Routes.Value.Plan, plan) {
-		if err := j.publish(ctx, r, plan); err != nil {
+		if err := ds.publisher.publish(ctx, r, plan); err != nil {
 			return err
 		}
-		if _, err := j.announce(ctx, r); err != nil {
+		if _, err := ds.publisher.announce(ctx, r); err != nil {
 			return err
 		}
-		s = j.snapshot()
+		s = ds.op.snapshot()
 	}
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
 	rev.Value.State, rev.Value.Reason = service.RevisionServing, ""
-	c.Value = s.Record(parts, rev.Value.Name, time.Now(), j.c.cfg.Warm)
+	c.Value = s.Record(parts, rev.Value.Name, time.Now(), ds.warm)
 	c.Value.Hosts = s.Desired.Value.HostsOf()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances = len(rev.Value.Slots)
 	c.Value.Round = max(c.Value.Round, rev.Value.Round)
 	r.Text("%s", c.Value.Serving())
-	r.Stage(putRevision(rev), putCatalog(c), checkDoc(service.KindRoutes, j.service, s.Routes))
+	r.Stage(putRevision(rev), putCatalog(c), checkDoc(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
+}
+
+// resumeDeploy re-establishes the handover: hosts are given the time to report,
+// and slots that they have lost are assigned again.
+func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
+	rev := ds.op.subject(r)
+	if !rev.Exists() {
+		return fmt.Errorf("revision %s is not there any more", r.Record.Subject)
+	}
+	if rev.Value.State != service.RevisionPending && rev.Value.State != service.RevisionServing {
+		rev.Value.State, rev.Value.Reason = service.RevisionPending, ""
+		if _, err := ds.op.apply(ctx, putRevision(rev)); err != nil {
+			return err
+		}
+	}
+	if err := ds.op.awaitReports(ctx, r, rev.Value.Slots); err != nil {
+		return err
+	}
+	if ds.op.exclusive(r.Record.Subject) {
+		return nil // its steps say when it may be started
+	}
+	rev = ds.op.subject(r)
+	if lost := rev.Value.Lost(ds.op.world()); len(lost) > 0 {
+		return ds.starter.assign(ctx, r, rev.Value, lost)
+	}
+	return nil
+}
+
+// unpublish puts back what the catalog asks for, if the revision is routed and
+// the catalog does not know it. What a leader before put back may not have been
+// acknowledged yet: the attempt has not ended before it is.
+func (ds *deploySaga) unpublish(ctx context.Context, r *saga.Run) error {
+	s := ds.op.snapshot()
+	reason := "the deploy of " + r.Record.Subject + " failed"
+	if ds.op.exclusive(r.Record.Subject) {
+		return ds.handover.giveBack(ctx, r, reason)
+	}
+	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.Names(s.Routes.Value.Plan, r.Record.Subject) {
+		if _, reached := s.MayRoute(ds.op.world()).Revision(r.Record.Subject); reached {
+			return ds.publisher.confirm(ctx)
+		}
+		return nil
+	}
+	return ds.publisher.putBack(ctx, reason)
+}
+
+// stopRevision stops what was placed, unless some gateway may still route
+// there: then it runs on, and the collector takes it when none may.
+func (ds *deploySaga) stopRevision(ctx context.Context, r *saga.Run) error {
+	return ds.stopper.stopUnrouted(ctx, nil, r.Record.Subject, "its deploy failed")
+}
+
+// endDeploy says what became of the revision. One that a later intent took the
+// place of did not fail: it is retired, once nothing of it runs.
+func (ds *deploySaga) endDeploy(r *saga.Run, end saga.State) {
+	rev := ds.op.subject(r)
+	if !rev.Exists() || ds.op.snapshot().Catalog.Value.Referenced(rev.Value.Name) {
+		return
+	}
+	rev.Value.State, rev.Value.Reason = service.RevisionFailed, r.Record.Error
+	if end == saga.Superseded && len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
+		rev.Value.State = service.RevisionRetired
+	}
+	r.Stage(putRevision(rev))
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -37,17 +38,16 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 		return c.AdmitGateway(ctx, g)
 	}})
 	defer port.Close()
-	c = controller.New(controller.Config{
-		Store: s, Hosts: hosttest.NewSim(workload.Host{Name: "a", Zone: "z"}), Gateways: port, LockIsLease: true, Dwell: dwell,
+	elector := leader.New(leader.Config{Store: s, LockIsLease: true})
+	c = controller.New(elector, controller.Config{
+		Store: s, Hosts: hosttest.NewSim(workload.Host{Name: "a", Zone: "z"}), Gateways: port, Dwell: dwell,
 	})
 	close(made)
 	ctx, cancel := context.WithCancel(b.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if err := c.Run(ctx); err != nil {
-			b.Error(err)
-		}
+		elector.Run(ctx, c.Task())
 	}()
 	defer func() { cancel(); <-done }()
 	w, err := s.Watch(ctx, 0)

@@ -30,6 +30,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -96,27 +97,6 @@ func TestDiscoveryTick_UnchangedInstancesAllocateLittle(t *testing.T) {
 	}
 }
 
-func TestMirror_LastChangeIgnoresOtherKinds(t *testing.T) {
-	m := newMirror("")
-	expect := func(want uint64) {
-		t.Helper()
-		if got := m.lastChange([]string{engine.KindContract, engine.KindGovernance}); got != want {
-			t.Errorf("lastChange = %d, want %d", got, want)
-		}
-	}
-	remove := func(sequence uint64, kind string) {
-		change := store.Change{Document: store.Document{Key: key(kind, "s")}, Deleted: true}
-		m.absorb(store.Commit{Sequence: sequence, Changes: []store.Change{change}})
-	}
-	m.load(nil, 1)
-	remove(2, engine.KindTransition)
-	expect(1)
-	remove(3, engine.KindGovernance)
-	expect(3)
-	m.load(nil, 9) // commits may have been missed
-	expect(9)
-}
-
 func processCPU(tb testing.TB) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -131,7 +111,8 @@ const instancesPerHost = 50
 type tickFleet struct {
 	tb      testing.TB
 	wg      sync.WaitGroup
-	lead    beside
+	lead    *leader.Term
+	state   State
 	plane   *engine.Plane
 	metrics *prometheus.Registry
 	clock   *time.Ticker
@@ -177,7 +158,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	})
 	f.startMirror(st, f.populate(instances))
 	started := f.plane.Changed()
-	f.wg.Go(func() { f.plane.Run(ctx, f.lead) })
+	f.wg.Go(func() { f.plane.Run(ctx, f.lead, f.state) })
 	<-started
 	time.Sleep(time.Second / 2) // inputs arrive between ticks
 	f.clock = time.NewTicker(time.Second)
@@ -242,16 +223,11 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 
 // startMirror stores the records and starts the part of a leader that follows the store.
 func (f *tickFleet) startMirror(st store.Store, records []store.Write) {
-	ctx := f.tb.Context()
-	c := New(Config{Store: st})
-	t := &term{c: c, mirror: newMirror(c.cfg.DigestKey)}
-	epoch := view.Epoch{Incarnation: st.Incarnation(), Number: 1}
-	t.led = &led{store: st, mirror: t.mirror, mint: c.mint, epoch: epoch}
-	f.lead = beside{t}
-	f.must(f.lead.Commit(ctx, records))
-	w, err := t.list(ctx)
+	_, err := st.Apply(f.tb.Context(), store.Apply{ID: "populate", Writes: records})
 	f.must(err)
-	f.wg.Go(func() { t.follow(ctx, w) })
+	c := New(nil, Config{Store: st, Hosts: stillHosts{&still{}}, Gateways: stillGateways{&still{}}})
+	f.lead = idleTerm(f.tb, c).lead
+	f.state = c.State()
 }
 
 // runSecond sends one second's heartbeats and outcomes, and waits until that second has passed.
@@ -264,7 +240,7 @@ func (f *tickFleet) runSecond() {
 	for _, c := range f.clients {
 		c.reporter.Take(f.seconds, c.outcomes)
 	}
-	f.must(f.lead.Commit(f.tb.Context(), []store.Write{{Key: beatKey, Any: true, Body: []byte("{}")}}))
+	f.must(f.lead.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind, "beat"), Any: true, Body: []byte("{}")}}))
 	if f.seconds%15 == 0 {
 		_, err := f.metrics.Gather()
 		f.must(err)

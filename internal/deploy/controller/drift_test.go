@@ -1,7 +1,7 @@
 package controller_test
 
 import (
-	"strings"
+	"fmt"
 	"testing"
 	"time"
 
@@ -87,32 +87,31 @@ func TestNothingIsCollectedOrTakenForAcknowledgedWhileAGatewayServesOtherRoutes(
 		if len(r.live("hello-00001")) != 1 {
 			t.Error("what it may route to was collected")
 		}
-		if a := c.Alarms(); len(a) != 1 || !strings.Contains(a[0], "gateway g1 serves other routes") {
+		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") {
 			t.Errorf("alarms: %q", a)
 		}
 		r.serves(time.Minute, "hello", "hello-00002")
 		g.Lag(0)
 		r.within(time.Minute, "then it is collected", func() bool {
-			return len(r.live("hello-00001")) == 0 && len(c.Alarms()) == 0 && r.revision("hello-00001").State == service.RevisionRetired
+			return len(r.live("hello-00001")) == 0 && len(c.Alerts()) == 0 && r.revision("hello-00001").State == service.RevisionRetired
 		})
 	})
 }
 
-func TestAGatewayThatNeverTakesWhatItIsSentIsSaidToBeOlderPerhaps(t *testing.T) {
+func TestDrift_AlertCountsOccurrences(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		c := r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		g := r.gateways.Gateway("g1")
 		g.Lag(5 * time.Second) // for so long what is sent does not help
-		older := func() bool { return strings.Contains(strings.Join(c.Alarms(), ";"), "is older than this control's") }
 		for n := range 3 {
 			g.Tamper("hello", elsewhere("hello-00009"))
-			r.within(3*time.Second, "it is said", func() bool { return strings.Contains(strings.Join(c.Alarms(), ";"), "gateway g1 serves other routes") })
-			if older() != (n == 2) {
-				t.Errorf("found %d times, it is said: %q", n+1, c.Alarms())
+			r.within(3*time.Second, "it is said", func() bool { return c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") })
+			if !c.hasAlert(controller.ReasonGatewayRouteDrift, "count", fmt.Sprint(n+1)) {
+				t.Errorf("found %d times, it is said: %q", n+1, c.Alerts())
 			}
-			r.within(20*time.Second, "it is repaired", func() bool { return r.disagreement("hello") == "" && len(c.Alarms()) == 0 })
+			r.within(20*time.Second, "it is repaired", func() bool { return r.disagreement("hello") == "" && len(c.Alerts()) == 0 })
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // leaving gateways are forgotten when the leader turns, as by the real port. Who
@@ -34,22 +35,23 @@ func TestAnOrderlyEndRaisesNoAlarm(t *testing.T) {
 		g := &leaving{ends: make(chan struct{}), turned: make(chan struct{})}
 		c := r.start(options{edit: func(cfg *controller.Config) {
 			g.Gateways, cfg.Gateways = cfg.Gateways, g
-			cfg.Turned = func(leads bool) {
+			cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
+		}, elect: func(cfg *leader.Config) {
+			cfg.OnChange = func(leads bool) {
 				if !leads {
 					close(g.turned)
 				}
 			}
-			cfg.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
 		}})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		time.Sleep(20*time.Second + 300*time.Millisecond) // between two looks
 		close(g.ends)
 		c.stop()
-		if text := log.String(); strings.Contains(text, "msg=alarm") {
+		if text := log.String(); strings.Contains(text, "msg=alert") {
 			t.Errorf("it is told:\n%s", text)
 		}
-		if a := c.Alarms(); len(a) > 0 {
+		if a := c.Alerts(); len(a) > 0 {
 			t.Errorf("what was seen at its end is in force for ever: %q", a)
 		}
 	})

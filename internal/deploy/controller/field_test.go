@@ -172,23 +172,3 @@ func TestWhereTheCatalogsRevisionDoesNotAnswerWhatAnswersIsKeptAndAnOperatorName
 		stop()
 	})
 }
-
-func TestATrafficSagaOfTheFirstDefinitionIsMappedAndGoesOn(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
-		a := r.start(options{})
-		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		a.stop()
-		d := r.write("hello", func(d *service.Desired) { d.HostNames = []string{"x.example"} })
-		id := "hello.traffic.-.00VHNCZYH06KNN95XZSVXA8C7F"
-		r.put(store.Key{Kind: service.KindSaga, Name: id}, 0, saga.Record{
-			ID: id, Kind: service.WorkTraffic, Definition: 1, Owner: "hello", Generation: d.Generation, Attempt: 1, State: saga.Running,
-			Steps: []saga.Step{{Name: "publish", State: "running"}, {Name: "record"}},
-		})
-		r.start(options{})
-		r.within(10*time.Second, "it is done", func() bool {
-			s, _ := get[saga.Record](r, service.KindSaga, id)
-			return s.State == saga.Done && s.Definition == 2 && len(s.Steps) == 3 && len(r.catalog("hello").Hosts) == 2
-		})
-	})
-}

@@ -21,7 +21,7 @@ func TestHostAlert_LastsUntilHostReturnsOrIsRetired(t *testing.T) {
 			r.t.Helper()
 			for range 10 {
 				time.Sleep(15 * time.Second)
-				if alerts := c.Alarms(); len(alerts) != want {
+				if alerts := c.Alerts(); len(alerts) != want {
 					r.t.Fatalf("%s: alerts = %q, want %d", when, alerts, want)
 				}
 				if got := gauge(r.t, metrics, "fairlead_control_unreachable_hosts"); int(got) != want {

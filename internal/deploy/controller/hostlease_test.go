@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -32,7 +33,7 @@ func TestAHostThatIsCutOffFromControlAloneKeepsWhatItRuns(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		before := r.processesOf("hello")
 		cutOff := func() bool {
-			return strings.Contains(strings.Join(c.Alarms(), ";"), "host b is not heard, and polls gateway g1")
+			return c.hasAlert(controller.ReasonHostPartitioned, "host", "b", "gateway", "g1")
 		}
 
 		r.hosts.Disconnect("b")
@@ -41,7 +42,7 @@ func TestAHostThatIsCutOffFromControlAloneKeepsWhatItRuns(t *testing.T) {
 			t.Errorf("what ran changed from %q to %q", before, now)
 		}
 		if !cutOff() {
-			t.Errorf("it is not said: %q", c.Alarms())
+			t.Errorf("it is not said: %q", c.Alerts())
 		}
 		g.Polled() // it starts anew, and its hosts find it again
 		time.Sleep(3 * time.Second)

@@ -3,7 +3,6 @@ package controller_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -32,7 +32,7 @@ func (a *asleep) Apply(ctx context.Context, ap store.Apply) (store.Result, error
 	a.mu.Lock()
 	sleeps := a.sleeps
 	a.mu.Unlock()
-	if sleeps && writes(service.KindLeader, "beat")(ap) {
+	if sleeps && writes(leader.Kind, "beat")(ap) {
 		return store.Result{}, nil
 	}
 	res, err := a.Store.Apply(ctx, ap)
@@ -198,8 +198,8 @@ func TestALeaderShownAHigherEpochAlarmsAndTakesTheNextAbove(t *testing.T) {
 		if err != nil || e.Number != 8 {
 			t.Fatalf("AdmitHost: %v, %v", e, err)
 		}
-		if len(a.Alarms()) != 1 || !strings.Contains(a.Alarms()[0], "older than the world") {
-			t.Errorf("alarms: %q", a.Alarms())
+		if len(a.Alerts()) != 1 || !a.hasAlert(controller.ReasonStoreRestored) {
+			t.Errorf("alarms: %q", a.Alerts())
 		}
 		rival := view.Epoch{Incarnation: r.store.Incarnation(), Number: 8, Nonce: "a rival's"}
 		if e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, rival); err != nil || e.Number != 9 {
@@ -219,8 +219,10 @@ func TestALeaderShownAHigherEpochAlarmsAndTakesTheNextAbove(t *testing.T) {
 }
 
 func TestWhoDoesNotLeadAdmitsNobody(t *testing.T) {
-	c := controller.New(controller.Config{Store: r0(t)})
-	if c.Leading() || !c.Epoch().Zero() || c.NeedsOperator("x") != "" {
+	s := r0(t)
+	e := leader.New(leader.Config{Store: s})
+	c := controller.New(e, controller.Config{Store: s})
+	if e.Leading() || !e.Epoch().Zero() || c.NeedsOperator("x") != "" {
 		t.Error("it leads")
 	}
 	if _, err := c.AdmitGateway(t.Context(), routing.GatewayState{Name: "g"}); err == nil {

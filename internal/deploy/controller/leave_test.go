@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -105,7 +106,7 @@ func TestWhatAHostLeftBehindIsPlacedElsewhereAtOnceAndNotWhenItsLeaseEnds(t *tes
 		r.hosts.EndLeaving("b")
 		r.within(atOnce, "both are live on the other", func() bool { return r.liveOn("a", "hello-00001") == 2 })
 		time.Sleep(3 * time.Second)
-		if said := strings.Join(c.Alarms(), ";"); strings.Contains(said, "host b") {
+		if said := c.Alerts(); slices.ContainsFunc(said, func(a alert.Alert) bool { return a.Details["host"] == "b" }) {
 			t.Errorf("a host that left is taken to be cut off: %s", said)
 		}
 		if err := c.RetireHost(r.t.Context(), "b"); err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -110,7 +111,7 @@ func (r *rig) delete(name string) {
 func (r *rig) remains(name string) (n int) {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	for _, d := range docs {
-		if d.Kind == service.KindRoutes || d.Kind == service.KindLeader || d.Kind == service.KindGateway || d.Kind == service.KindHost {
+		if d.Kind == service.KindRoutes || d.Kind == leader.Kind || d.Kind == service.KindGateway || d.Kind == service.KindHost {
 			continue
 		}
 		if d.Name == name || len(d.Name) > len(name) && d.Name[:len(name)] == name && (d.Name[len(name)] == '.' || d.Name[len(name)] == '-') {

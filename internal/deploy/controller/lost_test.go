@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
@@ -121,7 +122,7 @@ func TestTheAlarmOfAStoreOlderThanTheWorldEndsWhenEveryGatewayFollowsAndTheHisto
 		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, kept); err != nil {
 			t.Fatal(err)
 		}
-		older := func() bool { return strings.Contains(strings.Join(c.Alarms(), ";"), "older than the world") }
+		older := func() bool { return c.hasAlert(controller.ReasonStoreRestored) }
 		time.Sleep(time.Minute)
 		if !older() {
 			t.Error("it ended while a gateway was not heard, which may route by anything")
@@ -130,7 +131,7 @@ func TestTheAlarmOfAStoreOlderThanTheWorldEndsWhenEveryGatewayFollowsAndTheHisto
 		r.within(10*time.Second, "it ends", func() bool { return !older() })
 		told := 0
 		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
-			if e.Kind == "store" && strings.Contains(e.Text, "it was older than the world: host c has kept epoch 7") {
+			if e.Kind == "store" && strings.Contains(e.Text, "host c has seen epoch 7") {
 				told++
 			}
 		}

@@ -13,7 +13,7 @@ func TestManyIdentitiesThatAreMintedInOneInstantDiffer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// The first is the last that its instant has room for.
 		last := bytes.NewReader(bytes.Repeat([]byte{0xff}, 10))
-		c := New(Config{DigestKey: "x", Rand: io.MultiReader(last, rand.Reader)})
+		c := New(nil, Config{DigestKey: "x", Rand: io.MultiReader(last, rand.Reader)})
 		const each = 10_000
 		var (
 			minters sync.WaitGroup
@@ -22,7 +22,7 @@ func TestManyIdentitiesThatAreMintedInOneInstantDiffer(t *testing.T) {
 		for i := range minted {
 			minters.Go(func() {
 				for n := range each {
-					minted[i][n] = c.mint()
+					minted[i][n] = c.ids.mint()
 				}
 			})
 		}

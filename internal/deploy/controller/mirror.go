@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -21,8 +22,6 @@ type mirror struct {
 	sequence uint64
 	// routesAt is the sequence of the last commit that changed a routes record or revoked a slot.
 	routesAt uint64
-	loadedAt uint64                                  // sequence of the last load
-	kindAt   map[string]uint64                       // sequence of the last commit to each kind
 	services map[string]*service.Snapshot            // :: service name → snapshot; replaced, never edited
 	revoked  map[string][]routetable.SlotRange       // by service; part of the route table
 	gateways map[string]service.Doc[service.Gateway] // :: gateway name → member
@@ -30,18 +29,18 @@ type mirror struct {
 	claims   map[string]string                       // :: host name claimed → service name
 	odd      map[store.Key]string                    // :: record that is no service's and cannot be read → problem
 	dirty    map[string]bool                         // :: service name → changed since last taken
-	changed  chan struct{}                           // closed by the next commit
-	rerouted chan struct{}                           // closed by the next that touches routes
+	rerouted notify.Broadcast                        // notified when routesAt changes
+	wake     chan struct{}                           // signals the reconciler to take the dirty services
 	waiting  map[string]chan struct{}                // :: service name → closed by its next change
 
 	revokedHosts map[string]bool // only grows (ADR 0030)
-	evicted      map[string]bool // by service; see Lead.Evicted
+	evicted      map[string]bool // by service; see State.Evicted
 }
 
 func newMirror(digestKey string) *mirror {
 	return &mirror{
 		digestKey: digestKey,
-		kindAt:    map[string]uint64{},
+		wake:      make(chan struct{}, 1),
 		revoked:   map[string][]routetable.SlotRange{},
 		services:  map[string]*service.Snapshot{},
 		gateways:  map[string]service.Doc[service.Gateway]{},
@@ -49,8 +48,6 @@ func newMirror(digestKey string) *mirror {
 		claims:    map[string]string{},
 		odd:       map[store.Key]string{},
 		dirty:     map[string]bool{},
-		changed:   make(chan struct{}),
-		rerouted:  make(chan struct{}),
 		waiting:   map[string]chan struct{}{},
 
 		revokedHosts: map[string]bool{},
@@ -73,12 +70,12 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	for _, d := range documents {
 		e.put(d)
 	}
-	m.sequence, m.loadedAt = sequence, sequence
-	clear(m.kindAt)
+	m.sequence = sequence
 	clear(m.revoked)
 	clear(m.evicted)
 	m.updateRevokedLocked(e.edited)
-	m.routesLocked(sequence)
+	m.routesAt = sequence
+	m.rerouted.Notify()
 	m.doneLocked(e)
 }
 
@@ -86,16 +83,12 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if c.Sequence <= m.sequence {
-		return false, false, false
-	}
 	e := m.editLocked(m.services)
 	for _, change := range c.Changes {
 		routes = routes || change.Kind == service.KindRoutes
 		members = members || change.Kind == service.KindGateway
 		_, revoked := revokedHost(change.Key)
 		hosts = hosts || revoked || change.Kind == service.KindHost
-		m.kindAt[change.Kind] = c.Sequence
 		e.drop(change.Key)
 		if !change.Deleted {
 			e.put(change.Document)
@@ -107,25 +100,11 @@ func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 	}
 	routes = m.updateRevokedLocked(e.edited) || routes
 	if routes {
-		m.routesLocked(c.Sequence)
+		m.routesAt = c.Sequence
+		m.rerouted.Notify()
 	}
 	m.doneLocked(e)
 	return routes, members, hosts
-}
-
-// routesLocked notes that routes may be others from a sequence on. Who is woken
-// reads them once the mirror is let go.
-func (m *mirror) routesLocked(sequence uint64) {
-	m.routesAt = sequence
-	close(m.rerouted)
-	m.rerouted = make(chan struct{})
-}
-
-// routesChanged is closed by the next commit that touches routes.
-func (m *mirror) routesChanged() <-chan struct{} {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.rerouted
 }
 
 func (m *mirror) doneLocked(e *edit) {
@@ -135,8 +114,6 @@ func (m *mirror) doneLocked(e *edit) {
 		}
 		m.touchedLocked(name)
 	}
-	close(m.changed)
-	m.changed = make(chan struct{})
 }
 
 func (m *mirror) touchedLocked(name string) {
@@ -190,25 +167,6 @@ func (m *mirror) takeDirty() []*service.Snapshot {
 	}
 	clear(m.dirty)
 	return out
-}
-
-// reached returns the sequence that the mirror has got to, and a channel
-// closed by the next commit.
-func (m *mirror) reached() (uint64, <-chan struct{}) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.sequence, m.changed
-}
-
-// lastChange returns the last sequence at which a document of one of the kinds may have changed.
-func (m *mirror) lastChange(kinds []string) uint64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	at := m.loadedAt
-	for _, kind := range kinds {
-		at = max(at, m.kindAt[kind])
-	}
-	return at
 }
 
 // members of the gateways, by name.
@@ -334,4 +292,54 @@ func (m *mirror) mark(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.dirty[name] = true
+}
+
+// reached returns the sequence of the last commit in the mirror.
+func (m *mirror) reached() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.sequence
+}
+
+func (m *mirror) wakeReconciler() {
+	select {
+	case m.wake <- struct{}{}:
+	default:
+	}
+}
+
+// updateRevokedLocked recomputes the revoked slots of the given services and reports whether the
+// route table changes as a result.
+func (m *mirror) updateRevokedLocked(services map[string]*service.Snapshot) (changed bool) {
+	for name, s := range services {
+		route, _ := publishedRoute(s)
+		revoked, evicted := s.RevokedSlots(route, m.excludedLocked)
+		changed = changed || !slices.Equal(revoked, m.revoked[name]) || evicted != m.evicted[name]
+		if m.evicted[name] = evicted; !evicted {
+			delete(m.evicted, name)
+		}
+		if m.revoked[name] = revoked; revoked == nil {
+			delete(m.revoked, name)
+		}
+	}
+	return changed
+}
+
+func (m *mirror) excludedLocked(host string) bool {
+	return m.hosts[host].Value.Retired || m.revokedHosts[host]
+}
+
+func (m *mirror) copyRevokedHosts() map[string]bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.revokedHosts)
+}
+
+// revokedHostPrefix starts the name of a host's revocation record.
+const revokedHostPrefix = "host."
+
+// revokedHost returns the host's name if k is the key of a host's revocation record.
+func revokedHost(k store.Key) (string, bool) {
+	name, ok := strings.CutPrefix(k.Name, revokedHostPrefix)
+	return name, ok && k.Kind == service.KindRevoked
 }

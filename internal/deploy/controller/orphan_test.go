@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
@@ -26,7 +27,7 @@ func TestAServiceThatOnlyAGatewayRemembersIsServedOnAndNamed(t *testing.T) {
 		stop := r.watched("hello", "g1")
 		b := r.start(options{})
 		r.within(10*time.Second, "it is named", func() bool {
-			return strings.Contains(strings.Join(b.Alarms(), ";"), "service hello is served by gateway g1 and is not in the store")
+			return b.hasAlert(controller.ReasonOrphanedService, "service", "hello", "gateways", "g1")
 		})
 		time.Sleep(10 * time.Minute) // what nobody asked for is otherwise stopped within minutes
 		if len(r.live("hello-00001")) != 1 {
@@ -44,7 +45,7 @@ func TestATombstoneEndsAServiceThatOnlyAGatewayRemembers(t *testing.T) {
 		a.stop()
 		r.forgetStore()
 		b := r.start(options{})
-		r.within(10*time.Second, "it is named", func() bool { return strings.Contains(strings.Join(b.Alarms(), ";"), "hello") })
+		r.within(10*time.Second, "it is named", func() bool { return b.hasAlert(controller.ReasonOrphanedService, "service", "hello") })
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.within(time.Minute, "the gateways know that it is gone", func() bool {
 			for _, g := range []string{"g1", "g2"} {
@@ -56,7 +57,7 @@ func TestATombstoneEndsAServiceThatOnlyAGatewayRemembers(t *testing.T) {
 		})
 		r.within(5*time.Minute, "nothing is left, not even its routes", func() bool {
 			_, routes := get[service.Routes](r, service.KindRoutes, "hello")
-			return r.remains("hello") == 0 && !routes && len(r.hosts.Running()) == 0 && len(b.Alarms()) == 0
+			return r.remains("hello") == 0 && !routes && len(r.hosts.Running()) == 0 && len(b.Alerts()) == 0
 		})
 	})
 }

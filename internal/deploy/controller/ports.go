@@ -1,8 +1,6 @@
-// Package controller is the control role: it leads a region or stands by, keeps
-// the membership of hosts and gateways, and runs one worker per service that
-// brings the world to what the desired documents say. It reaches the world
-// only through the store, Hosts and Gateways ports, so that a harness can wrap
-// them all. Read [Hosts] and [Gateways] first.
+// Package controller reconciles services with their desired state and maintains the membership of
+// hosts and gateways. It runs as a leader task, with one worker per service. All its effects go
+// through the store, [Hosts] and [Gateways], so that the crash-point harness can intercept them.
 package controller
 
 import (
@@ -75,3 +73,28 @@ type trusting struct{}
 func (trusting) Of(string, string) Verdict { return Verdict{Ready: true, Before: true} }
 
 func (trusting) Changed() <-chan struct{} { return nil }
+
+// Callers is the port to who picks instances by views.
+type Callers interface {
+	// Follows says that the published view of a service is by the routes of a
+	// commit, or of a later one; or why it is not yet.
+	Follows(service string, commit uint64) (why string, follows bool)
+	// Withdraw says that instances leave by plan: views are to name them no more.
+	Withdraw(service string, instances []string)
+	// MayPick are the callers who may still pick one of the instances by the views
+	// that they hold.
+	MayPick(service string, instances []string) routing.Pickers
+	// Changed is closed when a view may follow its routes that did not before.
+	Changed() <-chan struct{}
+}
+
+// nobodyCalls is the port where nobody picks by views.
+type nobodyCalls struct{}
+
+func (nobodyCalls) Follows(string, uint64) (string, bool) { return "", true }
+
+func (nobodyCalls) Withdraw(string, []string) {}
+
+func (nobodyCalls) MayPick(string, []string) routing.Pickers { return routing.Pickers{} }
+
+func (nobodyCalls) Changed() <-chan struct{} { return nil }

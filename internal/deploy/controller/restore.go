@@ -4,40 +4,61 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/view"
 )
+
+// recovery detects that the store was restored from a backup, and withholds outdated routes until
+// their revisions run again.
+type recovery struct {
+	lead         *leader.Term
+	mirror       *mirror
+	writer       *writer
+	cluster      *cluster
+	feed         *routeFeed
+	gateways     Gateways
+	verdicts     Verdicts
+	dwell        time.Duration
+	alerts       *alertSet
+	restoreAlert *alertSet
+	metrics      *metrics
+	log          *slog.Logger
+}
 
 // withholdRestoredRoutes is called on evidence that the store was restored from a backup. It
 // withholds the routes that predate this term and may lead to revisions that no longer run.
 // See docs/adr/0033.
-func (t *term) withholdRestoredRoutes(ctx context.Context, services ...*service.Snapshot) error {
-	w := t.world()
-	progress := t.restoreProgress(w)
+func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*service.Snapshot) error {
+	w := r.cluster.world()
+	progress := r.restoreProgress(w)
 	for batch := range slices.Chunk(services, eraseAtOnce) {
 		err := saga.ErrStale
 		for errors.Is(err, saga.ErrStale) {
-			err = t.withholdBatch(ctx, batch, w, progress)
+			err = r.withholdBatch(ctx, batch, w, progress)
 		}
 		if err != nil {
 			return fmt.Errorf("cannot withhold restored routes: %w", err)
 		}
 	}
-	t.offer()
+	r.feed.offer()
 	return nil
 }
 
-func (t *term) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.World, p service.RestoreProgress) error {
+func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.World, p service.RestoreProgress) error {
 	var writes []any
 	for _, s := range batch {
-		s = t.mirror.snapshot(s.Service)
+		s = r.mirror.snapshot(s.Service)
 		routes := s.Routes.Value
-		if routes.Withheld || s.Routes.Version > t.firstCommit || !s.RestorePending(w, p) {
+		if routes.Withheld || s.Routes.Version > r.lead.FirstCommit || !s.RestorePending(w, p) {
 			continue
 		}
 		routes.Withheld = true
@@ -46,58 +67,49 @@ func (t *term) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *
 	if len(writes) == 0 {
 		return nil
 	}
-	_, err := t.led.apply(ctx, append(writes, essential{})...)
+	_, err := r.writer.apply(ctx, append(writes, essential{})...)
 	return err
 }
 
 // releaseRestoredRoutes publishes withheld routes whose revisions have become ready. It runs
 // outside the service's worker, which may be busy with a saga from the backup.
-func (t *term) releaseRestoredRoutes(ctx context.Context) {
-	withheld := slices.DeleteFunc(t.mirror.all(), func(s *service.Snapshot) bool { return !s.Routes.Value.Withheld })
-	t.c.metrics.withheld.Set(float64(len(withheld)))
+func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
+	withheld := slices.DeleteFunc(r.mirror.all(), func(s *service.Snapshot) bool { return !s.Routes.Value.Withheld })
+	r.metrics.withheld.Set(float64(len(withheld)))
 	if len(withheld) == 0 {
-		t.alarm(alarmRestore, "")
+		r.alerts.replace()
 		return
 	}
-	w := t.world()
-	progress := t.restoreProgress(w)
-	t.recordHosts(ctx, progress.Unreported)
+	w := r.cluster.world()
+	progress := r.restoreProgress(w)
+	r.recordHosts(ctx, progress.Unreported)
 	var pending []string
-	blocked := ""
+	blocked, d := "", details{}
 	for _, s := range withheld {
 		if s.RestorePending(w, progress) {
 			pending = append(pending, s.Service)
 			if s.Revision(service.Lead(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
+				d["host"] = progress.Unreported[0]
 				blocked = " Exclusive services cannot start: " + unreportedText(progress.Unreported[0]) + "."
 			}
 			continue
 		}
 		routes := s.Publish(s.Routes.Value.Plan, s.Routes.Value.Saga, "restored from a backup", w)
 		routes.Withheld, routes.At = false, time.Now()
-		j := &job{term: t, service: s.Service}
-		_, err := j.apply(ctx,
+		_, err := r.writer.apply(ctx,
 			put(key(service.KindRoutes, s.Service), s.Routes.Version, routes),
-			j.note("repair", "published the restored routes: "+service.PlanText(routes.Plan)),
+			r.writer.note(s.Service, "repair", "published the restored routes: "+service.PlanText(routes.Plan)),
 		)
 		if err != nil && ctx.Err() == nil {
-			t.c.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
+			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
 		}
 	}
 	if slices.Sort(pending); len(pending) > 0 {
-		t.alarm(alarmRestore, fmt.Sprintf("Waiting for the restored revisions of %s. Clients use cached "+
-			"routes and views meanwhile. Run `fairlead explain %s`.", plural(len(pending), "service"), pending[0])+blocked)
+		d["services"], d["service"] = fmt.Sprint(len(pending)), pending[0]
+		r.alerts.replace(newAlert(ReasonRestorePending, d,
+			"Waiting for the restored revisions of "+plural(len(pending), "service")+". Clients use cached "+
+				"routes and views meanwhile. Run `fairlead explain $service`."+blocked))
 	}
-}
-
-const alarmRestore = "restore"
-
-// unreportedHosts returns the hosts, known to the store or to a gateway, whose instances are unknown.
-func (t *term) unreportedHosts(w *service.World) []string {
-	names := slices.AppendSeq(t.mirror.hostNames(), maps.Keys(w.Polls))
-	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
-		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)
-	})
 }
 
 func unreportedText(host string) string {
@@ -107,30 +119,117 @@ func unreportedText(host string) string {
 
 // recordHosts stores the hosts that joined after the backup. They then remain known if gateways
 // lose contact with them or the leader changes, and an operator can retire them.
-func (t *term) recordHosts(ctx context.Context, names []string) {
+func (r *recovery) recordHosts(ctx context.Context, names []string) {
 	for _, name := range names {
-		if t.mirror.host(name).Version != 0 {
+		if r.mirror.host(name).Version != 0 {
 			continue
 		}
 		host := workload.Host{Name: name, Entered: time.Now()}
-		_, err := t.led.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
+		_, err := r.writer.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
-			t.c.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
+			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
 		}
 	}
 }
 
-func (t *term) restoreProgress(w *service.World) service.RestoreProgress {
-	elapsed := time.Since(t.began)
+func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
+	elapsed := time.Since(r.cluster.began)
 	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Gone[host] && !w.IsRetired(host) }
 	return service.RestoreProgress{
 		Elapsed:    elapsed,
-		Unreported: t.unreportedHosts(w),
+		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
-		HostsReported: elapsed >= reportWait && !slices.ContainsFunc(t.mirror.hostNames(), awaited),
+		HostsReported: elapsed >= reportWait && !slices.ContainsFunc(r.mirror.hostNames(), awaited),
 		Ready: func(i workload.Instance) bool {
-			return i.State == workload.InstanceLive && i.LiveFor >= t.c.cfg.Dwell &&
-				t.c.cfg.Verdicts.Of(i.Service, i.ID).Ready
+			return i.State == workload.InstanceLive && i.LiveFor >= r.dwell &&
+				r.verdicts.Of(i.Service, i.ID).Ready
 		},
 	}
 }
+
+// heed takes the next epoch above one that somebody has kept: a store that is
+// older than the world must not lead it with a number from its past.
+func (r *recovery) heed(ctx context.Context, who string, kept view.Epoch) error {
+	order := kept.Against(r.lead.Epoch())
+	if kept.Zero() || order != view.Newer && order != view.Rival {
+		return nil
+	}
+	if kept.Number > r.lead.FirstEpoch+maxEpochGap {
+		return errcode.New(errcode.Invalid, "move its data directory away and join again, or revoke it",
+			"%s reports epoch %d, more than %d above this leader's initial epoch %d",
+			who, kept.Number, maxEpochGap, r.lead.FirstEpoch)
+	}
+	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
+		details{"peer": who, "peer_epoch": fmt.Sprint(kept.Number), "epoch": fmt.Sprint(r.lead.Epoch().Number)},
+		"The store appears to be restored from a backup: $peer has seen epoch $peer_epoch, but the store "+
+			"was at epoch $epoch. Recent changes may be lost. Run `fairlead get`."))
+	if err := r.withholdRestoredRoutes(ctx, r.mirror.all()...); err != nil {
+		return err
+	}
+	if err := r.lead.RaiseEpoch(ctx, kept.Number); err != nil {
+		return fmt.Errorf("cannot take an epoch above %d: %w", kept.Number, err)
+	}
+	r.feed.offer()
+	r.feed.tellHosts()
+	return nil
+}
+
+// heedTable says so where a gateway serves a table of this store from beyond
+// its newest commit: the store was put back from a copy. What it has lost is
+// not to be had again, so a person has to look.
+func (r *recovery) heedTable(g routing.GatewayState) {
+	at := r.mirror.reached()
+	if g.Serves.Incarnation != r.lead.Epoch().Incarnation || g.Serves.Counter <= at {
+		return
+	}
+	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
+		details{"peer": "gateway " + g.Name, "peer_commit": fmt.Sprint(g.Serves.Counter), "commit": fmt.Sprint(at)},
+		"The store appears to be restored from a backup: $peer has routes from commit $peer_commit, but the "+
+			"store is at commit $commit. Later changes are lost. Run `fairlead get`."))
+}
+
+// heedGateways looks at the epochs that gateways have said to keep.
+func (r *recovery) heedGateways(ctx context.Context) {
+	for _, g := range r.gateways.States() {
+		if err := r.heed(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
+			r.log.Warn("cannot heed an epoch", "gateway", g.Name, "error", err)
+		}
+	}
+}
+
+// settleStore ends the alarm that the store is older than the world, once every
+// known gateway is heard, serves a table of this term, and holds none that this
+// store never published; and tells the history of every service of it.
+func (r *recovery) settleStore(ctx context.Context) {
+	active := r.restoreAlert.list()
+	if len(active) == 0 || time.Since(r.cluster.began) < reportWait {
+		return
+	}
+	w, e := r.cluster.world(), r.lead.Epoch()
+	if slices.ContainsFunc(w.Gateways, func(g service.KnownGateway) bool {
+		return !g.Heard() || g.State.Serves.Epoch != e.Number || g.HoldsUnknown(w)
+	}) {
+		return
+	}
+	var staged []any
+	for _, s := range r.mirror.all() {
+		if s.Desired.Exists() {
+			staged = append(staged, r.writer.note(s.Service, "store", "All gateways are in sync again. "+active[0].Message))
+		}
+	}
+	for part := range slices.Chunk(staged, eraseAtOnce) {
+		if _, err := r.writer.apply(ctx, part...); err != nil {
+			if ctx.Err() == nil {
+				r.log.Warn("cannot tell the history that the store was older than the world", "error", err)
+			}
+			return
+		}
+	}
+	if ctx.Err() == nil {
+		r.restoreAlert.replace()
+	}
+}
+
+// maxEpochGap is how many changes of leader a restored store may have missed. Peers' epochs cannot
+// be verified, so the limit counts from the start of the term and repeated claims do not add up.
+const maxEpochGap = 10_000

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -62,13 +63,13 @@ func (r *restoreRig) startControl() {
 	}
 	r.unheard("a")
 	r.unheard("b")
+	var d *engine.Plane
 	r.control = r.start(options{edit: func(c *controller.Config) {
-		d := engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Lead) []source.Source {
+		d = engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Lead) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: r.hosts}}
 		}, Views: r.client})
 		c.Verdicts, c.Callers = discoveryVerdicts{d}, d
-		c.Beside = func(ctx context.Context, l controller.Lead) { d.Run(ctx, l) }
-	}})
+	}, peer: func(ctx context.Context, t *leader.Term, s controller.State) { d.Run(ctx, t, s) }})
 	time.Sleep(time.Second)
 	r.hosts.Connect("a")
 	r.hosts.Connect("b")

@@ -21,7 +21,7 @@ import (
 // still. The given writes are committed atomically with the retirement.
 // A revoked host gets no traffic, so it can be retired at once.
 func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Write) error {
-	t, err := c.leads(ctx)
+	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
 	}
@@ -36,14 +36,14 @@ func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Wri
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "list the known ones by: fairlead hosts", "there is no host %q", name)
 		}
-		if err := t.mayRetire(name); err != nil && !revoked {
+		if err := t.members.mayRetire(name); err != nil && !revoked {
 			return err
 		}
 		next := old.Value
 		next.Retired, next.Draining = true, false
-		_, err := t.led.apply(ctx, put(key(service.KindHost, name), old.Version, next), with)
+		_, err := t.writer.apply(ctx, put(key(service.KindHost, name), old.Version, next), with)
 		if err == nil {
-			t.c.log.Info("a host was retired", "host", name)
+			c.cfg.Logger.Info("a host was retired", "host", name)
 			return nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
@@ -57,7 +57,7 @@ func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Wri
 // done already where the host is as it says, and fails as fault.NotFound for one
 // that is not known.
 func (c *Control) DrainHost(ctx context.Context, name string, drain bool) error {
-	t, err := c.leads(ctx)
+	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
 	}
@@ -71,9 +71,9 @@ func (c *Control) DrainHost(ctx context.Context, name string, drain bool) error 
 		}
 		next := old.Value
 		next.Draining = drain
-		_, err := t.led.apply(ctx, put(key(service.KindHost, name), old.Version, next))
+		_, err := t.writer.apply(ctx, put(key(service.KindHost, name), old.Version, next))
 		if err == nil {
-			t.c.log.Info("a host is to be drained, or not any more", "host", name, "drain", drain)
+			c.cfg.Logger.Info("a host is to be drained, or not any more", "host", name, "drain", drain)
 			return nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
@@ -84,9 +84,9 @@ func (c *Control) DrainHost(ctx context.Context, name string, drain bool) error 
 
 // mayRetire refuses a host that is there, and one whose instances may serve: a
 // gateway uses them until its connections to them fail.
-func (t *term) mayRetire(name string) error {
-	silent := time.Since(t.began)
-	for _, h := range t.c.cfg.Hosts.States() {
+func (m *membership) mayRetire(name string) error {
+	silent := time.Since(m.cluster.began)
+	for _, h := range m.hosts.States() {
 		if h.Name != name {
 			continue
 		}
@@ -103,7 +103,7 @@ func (t *term) mayRetire(name string) error {
 		return errcode.New(errcode.Unavailable, fmt.Sprintf("run it again in %s", left.Round(time.Second)),
 			"host %s has not been away for %s yet: what it ran may still serve", name, hostGone)
 	}
-	if g := t.clocks.polling(t.gateways())[name]; g != "" {
+	if g := m.clocks.polling(m.cluster.knownGateways())[name]; g != "" {
 		return errcode.New(errcode.Unavailable, "end its process first (fairlead host)", "host %s polls gateway %s: what it runs serves", name, g)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -23,11 +24,9 @@ func (r *rig) slotRevoked(slot service.Slot) bool {
 }
 
 // startWithLead starts a control plane and returns the interface that discovery would use.
-func (r *rig) startWithLead() controller.Lead {
-	leads := make(chan controller.Lead, 1)
-	r.start(options{edit: func(c *controller.Config) {
-		c.Beside = func(ctx context.Context, l controller.Lead) { leads <- l; <-ctx.Done() }
-	}})
+func (r *rig) startWithLead() controller.State {
+	leads := make(chan controller.State, 1)
+	r.start(options{peer: func(_ context.Context, _ *leader.Term, s controller.State) { leads <- s }})
 	return <-leads
 }
 

@@ -16,10 +16,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -42,6 +44,7 @@ type rig struct {
 
 // running is one controller.
 type running struct {
+	*leader.Elector
 	*controller.Control
 	port   *gatewaytest.SimPort
 	store  store.Store
@@ -82,6 +85,8 @@ type options struct {
 	dead    chan struct{}
 	warm    time.Duration // zero keeps nothing warm
 	edit    func(*controller.Config)
+	elect   func(*leader.Config)
+	peer    func(context.Context, *leader.Term, controller.State) // runs as a second leader task
 }
 
 func (r *rig) start(o options) *running {
@@ -107,18 +112,25 @@ func (r *rig) start(o options) *running {
 	})
 	cfg := controller.Config{
 		Store: s, Hosts: &mortalHosts{r.hosts, c.dead}, Gateways: c.port,
-		Name: fmt.Sprintf("c%d", len(r.runs)), LockIsLease: !o.standby, Logger: testLog(r.t),
-		Warm: cmp.Or(o.warm, -1),
+		Logger: testLog(r.t),
+		Warm:   cmp.Or(o.warm, -1),
 	}
 	if o.edit != nil {
 		o.edit(&cfg)
 	}
-	c.Control = controller.New(cfg)
+	election := leader.Config{Store: cfg.Store, Name: fmt.Sprintf("c%d", len(r.runs)), LockIsLease: !o.standby, Logger: cfg.Logger}
+	if o.elect != nil {
+		o.elect(&election)
+	}
+	c.Elector = leader.New(election)
+	c.Control = controller.New(c.Elector, cfg)
+	tasks := []leader.Task{c.Task()}
+	if o.peer != nil {
+		tasks = append(tasks, leader.Task{Run: func(ctx context.Context, t *leader.Term) { o.peer(ctx, t, c.State()) }})
+	}
 	go func() {
 		defer close(c.done)
-		if err := c.Run(ctx); err != nil {
-			r.t.Errorf("Run: %v", err)
-		}
+		c.Run(ctx, tasks...)
 	}()
 	r.runs = append(r.runs, c)
 	return c
@@ -401,7 +413,7 @@ func (r *rig) state() string {
 	docs, _, _ := r.store.List(r.t.Context(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != event.KindEvent && d.Kind != service.KindLeader {
+		if d.Kind != event.KindEvent && d.Kind != leader.Kind {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}
@@ -414,4 +426,16 @@ func (r *rig) state() string {
 // runs says that the assignment is of the release.
 func runs(a service.Assignment, release string) bool {
 	return len(a.Template.Command) > 0 && a.Template.Command[0] == release
+}
+
+// hasAlert reports whether an alert with the reason and the details (key, value, ...) is active.
+func (c *running) hasAlert(reason alert.Reason, details ...string) bool {
+	return slices.ContainsFunc(c.Alerts(), func(a alert.Alert) bool {
+		for pair := range slices.Chunk(details, 2) {
+			if a.Details[pair[0]] != pair[1] || !strings.Contains(a.Message, pair[1]) {
+				return false
+			}
+		}
+		return a.Reason == reason
+	})
 }

@@ -47,12 +47,3 @@ func (s *stops) of(name string) []service.StopWait {
 	})
 	return out
 }
-
-// Stops of a service that wait until callers have acknowledged that instances
-// leave; none where this control does not lead.
-func (c *Control) Stops(name string) []service.StopWait {
-	if t := c.current(); t != nil {
-		return t.stops.of(name)
-	}
-	return nil
-}

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -37,29 +38,30 @@ func (o *told) all() []string {
 	return slices.Clone(o.lines)
 }
 
-func (o *told) edit(address string) func(*controller.Config) {
-	return func(c *controller.Config) {
+func (o *told) options(address string) options {
+	return options{standby: true, elect: func(c *leader.Config) {
 		c.Address = address
-		c.Turned = func(leading bool) { o.say("leads: %v", leading) }
+		c.OnChange = func(leading bool) { o.say("leads: %v", leading) }
+	}, edit: func(c *controller.Config) {
 		c.SetGateways = func(e view.Epoch, gs []service.Gateway) { o.say("epoch %d, gateways %d", e.Number, len(gs)) }
-	}
+	}}
 }
 
 func TestTurnsOfTheLeadAreToldBeforeItsFirstCommandAndTheGatewaysWithItsEpoch(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		var a, b told
-		first := r.start(options{standby: true, edit: a.edit("10.0.0.1:7700")})
+		first := r.start(a.options("10.0.0.1:7700"))
 		r.within(5*time.Second, "the gateway is told", func() bool { return slices.Contains(a.all(), "epoch 1, gateways 1") })
 		if got := a.all(); got[0] != "leads: true" || got[1] != "epoch 1, gateways 0" {
 			t.Errorf("told %q", got)
 		}
-		second := r.start(options{standby: true, edit: b.edit("10.0.0.2:7700")})
+		second := r.start(b.options("10.0.0.2:7700"))
 		r.within(5*time.Second, "the second knows the first", func() bool { return second.Leader().Address == "10.0.0.1:7700" })
 		time.Sleep(time.Minute)
-		if l := second.Leader(); l.Holder != "c0" || l.Quiet > 3*time.Second {
+		if l := second.Leader(); l.Holder != "c0" || l.LeaseAge > 3*time.Second {
 			t.Errorf("a leader that renews its lease is seen as %+v", l)
 		}
-		if l := first.Leader(); l != (controller.Leader{}) {
+		if l := first.Leader(); l != (leader.Info{}) {
 			t.Errorf("who leads sees another: %+v", l)
 		}
 		_, err := second.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, view.Epoch{})
@@ -83,7 +85,7 @@ func TestTurnsOfTheLeadAreToldBeforeItsFirstCommandAndTheGatewaysWithItsEpoch(t 
 func TestAnEpochTakenAboveIsToldWithTheGateways(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		var a told
-		c := r.start(options{standby: true, edit: a.edit("")})
+		c := r.start(a.options(""))
 		r.within(5*time.Second, "it leads", c.Leading)
 		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 40, Nonce: "of another"}
 		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, kept); err != nil {
@@ -115,7 +117,7 @@ func TestALeaderIsQuietForWhoCannotAskTheStore(t *testing.T) {
 		r.within(5*time.Second, "the second knows the first", func() bool { return b.Leader().Holder != "" })
 		u.from.Store(true)
 		time.Sleep(time.Minute)
-		if l := b.Leader(); l.Quiet < 50*time.Second {
+		if l := b.Leader(); l.LeaseAge < 50*time.Second {
 			t.Errorf("it is taken to be heard: %+v", l)
 		}
 	})

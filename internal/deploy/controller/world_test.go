@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -69,7 +70,7 @@ func TestAGatewayAbsentForAnHourIsForgottenWhileMostOthersAreHeard(t *testing.T)
 		if !known("g3") {
 			t.Fatal("it was forgotten before an hour had passed")
 		}
-		if a := c.Alarms(); len(a) != 1 || !contains(a[0], "gateway g3 is not heard") {
+		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayUnreachable, "gateway", "g3") {
 			t.Errorf("alarms: %q", a)
 		}
 		c.stop()
@@ -83,7 +84,7 @@ func TestAGatewayAbsentForAnHourIsForgottenWhileMostOthersAreHeard(t *testing.T)
 		if !known("g1") || !known("g2") {
 			t.Error("one that is heard was forgotten")
 		}
-		r.within(2*time.Second, "its alarm has ended", func() bool { return len(c.Alarms()) == 0 })
+		r.within(2*time.Second, "its alarm has ended", func() bool { return len(c.Alerts()) == 0 })
 	})
 }
 
@@ -175,7 +176,7 @@ func TestARevisionStaysWhileAGatewayKeepsItsRoutesOnDiskOnly(t *testing.T) {
 		if len(r.live("hello-00001")) != 1 {
 			t.Error("it was collected, and the gateway would route to it after a restart")
 		}
-		if a := c.Alarms(); len(a) != 1 || !contains(a[0], "gateway g1 cannot keep its routes on disk: no space left") {
+		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayPersistFailed, "gateway", "g1") || !contains(a[0].Message, "no space left") {
 			t.Errorf("alarms: %q", a)
 		}
 		r.gateways.Gateway("g1").Restart()

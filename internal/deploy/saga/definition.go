@@ -9,8 +9,7 @@ import (
 // Definition is what a kind of saga does, in order. It is immutable.
 type Definition struct {
 	Kind string
-	// Version rises when the meaning of a record changes. A record of a newer
-	// version is parked; one of an older version goes through Upgrade.
+	// Version rises when the meaning of a record changes. Records of other versions are parked.
 	Version int
 	Steps   []StepDefinition
 	// Resume re-establishes what a resume stands on, before anything is looked
@@ -23,8 +22,6 @@ type Definition struct {
 	// Terminal reports whether a failure with this code ends the saga instead of being retried.
 	// If it is nil, every failure is retried.
 	Terminal func(Code) bool
-	// Upgrade maps a record of an older version. Nil parks such records.
-	Upgrade func(Record) (Record, error)
 }
 
 // StepDefinition says how one step is done, looked at again, and undone.
@@ -55,7 +52,7 @@ var (
 	// the change can be seen, and the step is done again.
 	ErrStale = errors.New("something it was bound to has changed")
 	// ErrParked: the record is of an unknown kind, or of another version of
-	// its definition that cannot be mapped. Nothing was done.
+	// its definition. Nothing was done.
 	ErrParked = errors.New("parked")
 	// ErrSuperseded: a later intent won. An Interrupt's error wraps it.
 	ErrSuperseded = errors.New("superseded")
@@ -90,28 +87,12 @@ func (d Definition) New(id Identity, generation int32) Record {
 	return r
 }
 
-// Adopt returns r as this definition can drive it, or an error wrapping ErrParked.
-func (d Definition) Adopt(r Record) (Record, error) {
-	switch {
-	case r.Kind != d.Kind:
-		return r, fmt.Errorf("%w: saga %s is of kind %q, which this program does not know", ErrParked, r.ID, r.Kind)
-	case r.Definition > d.Version:
-		return r, fmt.Errorf("%w: saga %s was written by version %d of the %s definition, this program knows version %d", ErrParked, r.ID, r.Definition, d.Kind, d.Version)
-	case r.Definition < d.Version && d.Upgrade == nil:
-		return r, fmt.Errorf("%w: saga %s was written by version %d of the %s definition, and version %d cannot map it", ErrParked, r.ID, r.Definition, d.Kind, d.Version)
-	case r.Definition < d.Version:
-		mapped, err := d.Upgrade(r)
-		if err != nil {
-			return r, fmt.Errorf("%w: cannot map saga %s from version %d: %w", ErrParked, r.ID, r.Definition, err)
-		}
-		r = mapped
-		r.Definition = d.Version
+// Accepts returns an error wrapping ErrParked unless r was written by this definition.
+func (d Definition) Accepts(r Record) error {
+	if r.Kind != d.Kind || r.Definition != d.Version {
+		return fmt.Errorf("%w: saga %s is %s version %d, but this build supports %s version %d",
+			ErrParked, r.ID, r.Kind, r.Definition, d.Kind, d.Version)
 	}
-	return r, d.checkSteps(r)
-}
-
-// checkSteps refuses a record whose steps are not those of the definition.
-func (d Definition) checkSteps(r Record) error {
 	if len(r.Steps) != len(d.Steps) {
 		return fmt.Errorf("%w: saga %s has %d steps, its definition %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
 	}

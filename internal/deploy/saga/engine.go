@@ -43,8 +43,7 @@ type Engine struct {
 //   - any other error when what became of it could not be recorded, or when its
 //     compensation could not be completed (State is Compensating).
 func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version uint64) (Record, error) {
-	rec, err := d.Adopt(rec)
-	if err != nil {
+	if err := d.Accepts(rec); err != nil {
 		return rec, err
 	}
 	// A copy: the record that was given may be what others look at.

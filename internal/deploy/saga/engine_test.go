@@ -314,12 +314,6 @@ func TestASagaThatIsNotKnownIsParkedAndTouchesNothing(t *testing.T) {
 	if len(w.log) != 0 || j.saves != 0 {
 		t.Errorf("did %q, %d saves", w.log, j.saves)
 	}
-	d.Upgrade = func(r Record) (Record, error) { r.Effects = map[string]string{"mapped": "yes"}; return r, nil }
-	r := newRecord(d)
-	r.Definition = 1
-	if r = drive(t, engine(j), d, r, 0); r.State != Done || r.Definition != 2 || r.Effects["mapped"] != "yes" {
-		t.Errorf("a mapped record: %+v", r)
-	}
 }
 
 func TestAnyErrorOfTheJournalAtAnySaveEndsInTheSameSagaDone(t *testing.T) {

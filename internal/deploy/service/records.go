@@ -29,7 +29,6 @@ const (
 	KindIdentity   = "identity"   // ROLE.NAME of an identity that joined or was issued
 	KindRevoked    = "revoked"    // ROLE.NAME of an identity that is refused
 	KindPopulation = "population" // "subscribers": how many there are known to be
-	KindLeader     = "leader"     // "epoch", "beat"
 )
 
 // Desired says what someone wants. It changes at any moment; Generation rises

@@ -60,7 +60,7 @@ func (r *rig) run(l Lead, views Publisher) (*Plane, func()) {
 	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views}), make(chan struct{})
 	go func() {
 		defer close(done)
-		p.Run(ctx, l)
+		p.Run(ctx, l, l)
 	}()
 	return p, func() { cancel(); <-done }
 }

@@ -32,34 +32,40 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Lead is a term of leading. Its methods may be called by several at once.
-type Lead interface {
+// Term is the part of leader.Term that the engine uses. It is safe for concurrent use.
+type Term interface {
 	Epoch() view.Epoch
-	// Commit writes in one, bound to the epoch. Without writes it asks whether
-	// this control leads still.
+	// Commit writes atomically, fenced by the epoch. With no writes it verifies leadership.
 	Commit(ctx context.Context, writes []store.Write) error
-	// Routes that are published, and the sequence of the last change of any.
-	Routes() ([]routetable.Route, uint64)
-	// RoutesChanged is closed at the next change of any of them; nil is never.
-	RoutesChanged() <-chan struct{}
-	// Sequence returns a store sequence that advances whenever a document of one of the kinds
-	// changes.
+	// Sequence advances whenever a document of one of the kinds changes.
 	Sequence(kinds ...string) uint64
-	// Knows says whether any record of the service is left.
+}
+
+// Deployments is the deployment state that the engine reads. It is safe for concurrent use.
+type Deployments interface {
+	// Routes returns the published routes and the sequence of their last change.
+	Routes() ([]routetable.Route, uint64)
+	// RoutesChanged returns a channel that is closed when Routes next changes.
+	RoutesChanged() <-chan struct{}
+	// Knows reports whether any record of the service exists.
 	Knows(service string) bool
-	// Lives says that the service is wanted: it is there, and not being deleted.
+	// Lives reports whether the service exists and is not being deleted.
 	Lives(service string) bool
-	// Leaving are slots of the service that are to stop, by record: an order to may
-	// be on its way.
+	// Leaving returns the service's slots that are recorded as about to stop.
 	Leaving(service string) []string
 	// Excluded reports whether the host is revoked or retired.
 	Excluded(host string) bool
-	// Evicted reports whether the service has routed slots on a revoked or retired host that are
-	// not replaced yet. A change advances the sequence that Routes returns.
+	// Evicted reports whether the service has routed slots on an excluded host that are not
+	// replaced yet. A change advances the sequence that Routes returns.
 	Evicted(service string) bool
-	// ReadyPath is the path at which the revision says that it is ready; empty
-	// is none.
+	// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
 	ReadyPath(service, revision string) string
+}
+
+// Lead combines the engine's inputs for one term.
+type Lead interface {
+	Term
+	Deployments
 }
 
 // Publisher takes what is published, in order. Its methods do not wait for who
@@ -155,7 +161,11 @@ func New(cfg Config) *Plane {
 func DefaultContract() eligibility.Contract { return eligibility.Default() }
 
 // Run observes for one term of leading, until ctx ends.
-func (p *Plane) Run(ctx context.Context, l Lead) {
+func (p *Plane) Run(ctx context.Context, leadership Term, deployments Deployments) {
+	l := struct {
+		Term
+		Deployments
+	}{leadership, deployments}
 	t := p.begin(ctx, l)
 	if t == nil {
 		return // ended before it began

@@ -19,7 +19,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
@@ -27,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -97,7 +97,7 @@ func (r *rig) begin() *leading {
 	}
 	go func() {
 		defer close(l.done)
-		l.Plane.Run(ctx, l.lead)
+		l.Plane.Run(ctx, l.lead, l.lead)
 	}()
 	return l
 }
@@ -123,7 +123,7 @@ func (l *leading) stop() {
 	<-l.done
 }
 
-var epochKey = store.Key{Kind: service.KindLeader, Name: "epoch"}
+var epochKey = store.Key{Kind: leader.Kind, Name: "epoch"}
 
 // lead is bound to its epoch by the store.
 type lead struct {

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -102,7 +103,7 @@ func applied(a store.Apply) string {
 	var what []string
 	for _, w := range a.Writes {
 		switch w.Kind {
-		case service.KindGateway, service.KindHost, service.KindLeader:
+		case service.KindGateway, service.KindHost, leader.Kind:
 			continue
 		case event.KindEvent:
 			if !w.Delete {
@@ -132,7 +133,7 @@ func (w *wrappedStore) Get(ctx context.Context, k store.Key) (d store.Document, 
 		d, err = w.Store.Get(ctx, k)
 		return err
 	}
-	if k.Kind == service.KindLeader {
+	if k.Kind == leader.Kind {
 		err = do()
 		return d, err
 	}

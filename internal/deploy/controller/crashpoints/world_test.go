@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -83,6 +84,7 @@ func (r *record) String() string {
 
 // living is one controller.
 type living struct {
+	*leader.Elector
 	*controller.Control
 	life   *crashpoints.Life
 	port   *gatewaytest.SimPort
@@ -141,26 +143,27 @@ func (w *world) start() {
 	docs, hosts := l.life.Store(&audited{w.store, w}), l.life.Hosts(&guarded{w.hosts, w})
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.life.Gateways(l.port),
-		Name: fmt.Sprintf("c%d", w.lives), LockIsLease: true, Warm: warm,
+		Warm:   warm,
 		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
 	}
-	beside := func(context.Context, controller.Lead) {}
+	beside := func(context.Context, *leader.Term) {}
 	if w.judged {
 		// What the plane reads is no point; what it writes goes by the controller.
 		plane := engine.New(engine.Config{Store: w.store, Bucket: nowhere{}, Sources: func(engine.Lead) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts}}
 		}, Views: &publisher{c: w.callers}})
-		cfg.Callers, cfg.Verdicts, beside = asking{plane, w.callers}, believed{plane}, func(ctx context.Context, l controller.Lead) { plane.Run(ctx, l) }
+		cfg.Callers, cfg.Verdicts, beside = asking{plane, w.callers}, believed{plane}, func(ctx context.Context, t *leader.Term) { plane.Run(ctx, t, l.State()) }
 	}
-	cfg.Beside = func(ctx context.Context, l controller.Lead) {
+	peer := func(ctx context.Context, l *leader.Term) {
 		w.hosts.Welcome(l.Epoch())
 		beside(ctx, l)
 	}
-	l.Control = controller.New(cfg)
+	l.Elector = leader.New(leader.Config{Store: docs, Name: fmt.Sprintf("c%d", w.lives), LockIsLease: true, Logger: cfg.Logger})
+	l.Control = controller.New(l.Elector, cfg)
 	close(made)
 	go func() {
 		defer close(l.done)
-		_ = l.Run(ctx) // returns nil
+		l.Run(ctx, l.Task(), leader.Task{Run: peer})
 	}()
 	w.now = l
 }
@@ -274,7 +277,7 @@ func (w *world) facts() facts {
 			f.sagas = append(f.sagas, r)
 		}
 		switch d.Kind {
-		case service.KindGateway, service.KindHost, service.KindLeader, service.KindRoutes, engine.KindHandles:
+		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindHandles:
 		case engine.KindTransition: // stays until it is sealed into the bucket
 		default:
 			f.left++
@@ -309,7 +312,7 @@ func (w *world) state() string {
 	docs, _, _ := w.store.List(context.Background(), store.Query{})
 	var b strings.Builder
 	for _, d := range docs {
-		if d.Kind != event.KindEvent && d.Kind != service.KindLeader {
+		if d.Kind != event.KindEvent && d.Kind != leader.Kind {
 			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
 		}
 	}

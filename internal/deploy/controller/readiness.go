@@ -6,167 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// each calls f for every item at once, and joins the errors in the items' order.
-func each[T any](items []T, f func(T) error) error {
-	errs := make([]error, len(items))
-	var wait sync.WaitGroup
-	for i, item := range items {
-		wait.Add(1)
-		go func() {
-			defer wait.Done()
-			errs[i] = f(item)
-		}()
-	}
-	wait.Wait()
-	return errors.Join(errs...)
-}
-
-// ask gives a host a command. Where it cannot be said whether the host did it,
-// the host is waited for, for a while, and asked again: commands are
-// idempotent, and the later answer settles it. A nil run asks once.
-func (j *job) ask(ctx context.Context, r *saga.Run, host string, wait time.Duration, command func(context.Context) error) error {
-	var end time.Time // of the patience with the host
-	for {
-		err := j.askOnce(ctx, r, wait, command)
-		if r == nil || !unsure(err) || ctx.Err() != nil {
-			return err
-		}
-		if end.IsZero() {
-			end = time.Now().Add(hostPatience)
-		}
-		pause(ctx, retryOfUnsure)
-		heard := j.await(ctx, r, time.Until(end), func() (bool, time.Duration, error) { return j.world().Hosts[host].Heard(), 0, nil })
-		if errors.Is(heard, errDeadline) {
-			return err
-		}
-		if heard != nil {
-			return heard
-		}
-	}
-}
-
-// unsure says that the host may answer otherwise when it is asked again.
-func unsure(err error) bool {
-	return errors.Is(err, errcode.Unknown) || errors.Is(err, errcode.Unavailable)
-}
-
-// askOnce gives up the wait for the answer as soon as the run is interrupted.
-func (j *job) askOnce(ctx context.Context, r *saga.Run, wait time.Duration, command func(context.Context) error) error {
-	once, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	if r == nil {
-		return command(once)
-	}
-	var interrupted error
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		never := func() (bool, time.Duration, error) { return false, 0, nil }
-		if interrupted = j.await(once, r, wait, never); once.Err() != nil || errors.Is(interrupted, errDeadline) {
-			interrupted = nil
-		}
-		if interrupted != nil {
-			cancel()
-		}
-	}()
-	err := command(once)
-	cancel()
-	<-ended
-	return cmp.Or(interrupted, err)
-}
-
-// prepare has every host of the slots fetch and check what is to run there.
-func (j *job) prepare(ctx context.Context, r *saga.Run, rev service.Revision) error {
-	var hosts []string
-	for _, s := range rev.Slots {
-		if !slices.Contains(hosts, s.Host) {
-			hosts = append(hosts, s.Host)
-		}
-	}
-	return each(hosts, func(host string) error {
-		err := j.ask(ctx, r, host, prepareWait, func(ctx context.Context) error {
-			return j.c.cfg.Hosts.Prepare(ctx, j.led.Epoch(), host, rev.Name, rev.Template)
-		})
-		if errors.Is(err, errcode.Invalid) {
-			return failure(service.FailureCannotStart, "host %s cannot run it: %v", host, err)
-		}
-		if errors.Is(err, errcode.Exhausted) {
-			j.refuses(host, err)
-		}
-		if err != nil {
-			return fmt.Errorf("host %s cannot run it: %w", host, err)
-		}
-		return nil
-	})
-}
-
-// assign asks for the slots to be kept running, by the revision's round.
-func (j *job) assign(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
-	return j.assignFor(ctx, r, rev, slots, j.c.cfg.Dwell)
-}
-
-// assignFor is assign; a process of an earlier round stays until the new one has
-// been live for so long.
-func (j *job) assignFor(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, dwell time.Duration) error {
-	if len(slots) > 0 && j.exclusive(rev.Name) {
-		if err := j.stopPredecessors(ctx, r, rev); err != nil {
-			return err
-		}
-	}
-	return each(slots, func(s service.Slot) error {
-		err := j.ask(ctx, r, s.Host, commandWait, func(ctx context.Context) error {
-			return j.c.cfg.Hosts.Assign(ctx, j.led.Epoch(), s.Host, rev.Assignment(s.ID, dwell))
-		})
-		if err != nil {
-			return fmt.Errorf("host %s did not take slot %s: %w", s.Host, s.ID, err)
-		}
-		return nil
-	})
-}
-
-// stopLeaving tells the hosts of the revision's leaving slots to stop them, and
-// returns the revision without those that are stopped for sure. A host that
-// cannot be reached keeps its slots in Leaving, for a later pass; it is an
-// error only where it was heard just now. Nobody waits for one that was retired:
-// should it return, what it runs is found to be nobody's.
-func (j *job) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandWait)
-	defer cancel()
-	world := j.world()
-	var mu sync.Mutex
-	var stopped []string
-	err := each(rev.Leaving, func(s service.Slot) error {
-		connected := world.Hosts[s.Host].Connected
-		if !connected && !world.IsRetired(s.Host) {
-			return nil
-		}
-		if connected {
-			err := j.c.cfg.Hosts.Stop(ctx, j.led.Epoch(), s.Host, service.Stop{
-				Slot: s.ID, Minted: rev.Minted, Drain: rev.Template.DrainTime(), Reason: reason,
-				KeepLogs: j.snapshot().RolloutIncomplete(rev),
-			})
-			if err != nil {
-				return fmt.Errorf("host %s did not take the stop of slot %s: %w", s.Host, s.ID, err)
-			}
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		stopped = append(stopped, s.ID)
-		return nil
-	})
-	for _, id := range stopped {
-		rev = rev.Forget(id)
-	}
-	return rev, err
+// readiness decides whether instances are ready for traffic.
+type readiness struct {
+	op       *operation
+	verdicts Verdicts
+	dwell    time.Duration
 }
 
 // watch follows whether slots are ready: live for the dwell without a break and
@@ -212,15 +63,15 @@ func newWatch(dwell time.Duration, rev service.Revision, round int32) *watch {
 // judged is a watch that waits for each instance's verdict too: to be ready,
 // or, once, to have been. What moves traffic to who is there waits for none: it
 // takes the best that there is.
-func (j *job) judged(rev service.Revision, round int32, once bool) *watch {
-	w := newWatch(j.c.cfg.Dwell, rev, round)
+func (rd *readiness) judged(rev service.Revision, round int32, once bool) *watch {
+	w := newWatch(rd.dwell, rev, round)
 	w.why = map[string]string{}
 	w.unevaluated = func(instance string) bool {
-		v := j.c.cfg.Verdicts.Of(rev.Service, instance)
+		v := rd.verdicts.Of(rev.Service, instance)
 		return !v.Ready && v.Unseen
 	}
 	w.believed = func(instance string) (bool, string) {
-		v := j.c.cfg.Verdicts.Of(rev.Service, instance)
+		v := rd.verdicts.Of(rev.Service, instance)
 		return v.Ready || once && v.Before, v.Why
 	}
 	return w
@@ -232,8 +83,8 @@ const putBackPatience = 15 * time.Second
 
 // putting back waits for verdicts as a deploy does, but not for long: then the
 // best that there is answers.
-func (j *job) puttingBack(rev service.Revision) *watch {
-	w := j.judged(rev, 0, false)
+func (rd *readiness) puttingBack(rev service.Revision) *watch {
+	w := rd.judged(rev, 0, false)
 	w.patience = putBackPatience
 	return w
 }
@@ -294,10 +145,10 @@ func liveIn(list []workload.Instance, host string, round int32) (workload.Instan
 }
 
 // awaitReady waits until every slot is ready, or says why one is not.
-func (j *job) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *watch, limit time.Duration) error {
+func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *watch, limit time.Duration) error {
 	var world *service.World
-	err := j.await(ctx, r, limit, func() (bool, time.Duration, error) {
-		world = j.world()
+	err := rd.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
+		world = rd.op.world()
 		n, again := w.ready(slots, world)
 		if n == len(slots) {
 			return true, 0, nil
@@ -430,4 +281,23 @@ func describe(s service.Slot, i workload.Instance) string {
 		text += ": " + i.Detail
 	}
 	return text
+}
+
+// bears says that the part's revision can take its share. One that serves by
+// the catalog is scaled and repaired on its own account: a live instance will do.
+func (rd *readiness) bears(p service.CatalogPart) bool {
+	s, w := rd.op.snapshot(), rd.op.world()
+	n := s.Stands().Instances
+	if n == 0 || p.Percent == 0 && p.Tag == "" {
+		return true
+	}
+	rev := s.Revision(p.Revision).Value
+	if s.Catalog.Value.Serves(p.Revision) {
+		n = 1
+		if len(rev.OnCutOff(w)) > 0 {
+			return true
+		}
+	}
+	live, _ := newWatch(0, rev, 0).ready(rev.Slots, w)
+	return live >= n
 }

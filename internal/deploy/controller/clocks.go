@@ -1,14 +1,12 @@
 package controller
 
 import (
-	"fmt"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // clocks hold since when the leader has seen things, by its own monotonic
@@ -207,83 +205,4 @@ func (c *clocks) forget(revision, record func(name string) bool) {
 			delete(c.waiting, id)
 		}
 	}
-}
-
-// world is what is seen beside the store now.
-func (t *term) world() *service.World {
-	sequence, _ := t.mirror.reached()
-	w := &service.World{
-		Hosts:       map[string]workload.HostState{},
-		Instances:   map[string][]workload.Instance{},
-		Of:          map[string][]workload.Instance{},
-		Gone:        map[string]bool{},
-		Load:        map[string]int{},
-		Gateways:    t.gateways(),
-		Incarnation: t.led.Epoch().Incarnation,
-		Sequence:    sequence,
-		Due: func(r saga.Record) bool {
-			return t.clocks.due(r, t.mirror.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
-		},
-		Parked:       t.parked,
-		Unreferenced: t.clocks.unreferencedFor,
-		Stray:        t.clocks.strayFor,
-		Retired:      t.mirror.retired,
-		Revoked:      t.mirror.copyRevokedHosts(),
-		MayPick:      t.c.cfg.Callers.MayPick,
-		Draining:     t.mirror.draining(),
-		Ends:         func(key string, all int) int { return t.clocks.untold(key, all, time.Since(t.began) < reportWait) },
-		Cooled:       func(revision string) bool { return t.clocks.warmFor(revision) >= t.c.cfg.Warm },
-	}
-	w.Out = func(service, instance string) bool {
-		v := t.c.cfg.Verdicts.Of(service, instance)
-		return v.Before && !v.Ready
-	}
-	w.Doubts = func(service, instance string) bool {
-		v := t.c.cfg.Verdicts.Of(service, instance)
-		return !v.Ready || v.Unseen
-	}
-	poor := sync.OnceValue(w.PoorHosts)
-	w.Poor = func(host string) string { return poor()[host] }
-	w.Polls = t.clocks.polling(w.Gateways)
-	if leading := time.Since(t.began); leading >= hostGone {
-		for _, name := range t.mirror.hostNames() {
-			w.Gone[name] = w.Polls[name] == "" // unless it was heard
-		}
-	}
-	for _, h := range t.c.cfg.Hosts.States() {
-		w.Hosts[h.Name] = h
-		w.Gone[h.Name] = min(h.Silent, time.Since(t.began)) >= hostGone && w.Polls[h.Name] == ""
-		w.Load[h.Name] = len(h.Instances)
-		for _, i := range h.Instances {
-			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
-			w.Of[i.Service] = append(w.Of[i.Service], i)
-		}
-	}
-	w.ExpireRevokedHosts()
-	return w
-}
-
-// gateways known to the store, with what is seen of them now.
-func (t *term) gateways() []service.KnownGateway {
-	docs := t.mirror.members()
-	members := make([]service.Gateway, len(docs))
-	for i, d := range docs {
-		members[i] = d.Value
-	}
-	return service.Known(members, t.c.cfg.Gateways.States(), time.Since(t.began))
-}
-
-// parked says why this program cannot drive a saga; empty when it can.
-func (t *term) parked(r saga.Record) string {
-	d, ok := (&job{term: t, service: r.Owner}).definition(r.Kind)
-	if !ok {
-		return fmt.Sprintf("saga %s is of kind %q, which this program does not know: it is for a newer one", r.ID, r.Kind)
-	}
-	if r.State == saga.Parked {
-		return fmt.Sprintf("saga %s is parked: %s", r.ID, r.Error)
-	}
-	if _, err := d.Adopt(r); err != nil {
-		return err.Error() + "; run a program that knows it, or remove the record"
-	}
-	return ""
 }

@@ -1,0 +1,193 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
+
+// Reasons for the alerts that the controller raises.
+const (
+	ReasonGatewayUnreachable   alert.Reason = "GatewayUnreachable"
+	ReasonGatewayPersistFailed alert.Reason = "GatewayPersistFailed"
+	ReasonGatewayRouteDrift    alert.Reason = "GatewayRouteDrift"
+	ReasonHostUnreachable      alert.Reason = "HostUnreachable"
+	ReasonHostPartitioned      alert.Reason = "HostPartitioned"
+	ReasonHostRevoked          alert.Reason = "HostRevoked"
+	ReasonHostUnhealthy        alert.Reason = "HostUnhealthy"
+	ReasonInvalidAssignment    alert.Reason = "InvalidAssignment"
+	ReasonOrphanedService      alert.Reason = "OrphanedService"
+	ReasonUnreadableRecord     alert.Reason = "UnreadableRecord"
+	ReasonStoreRestored        alert.Reason = "StoreRestored"
+	ReasonRestorePending       alert.Reason = "RestorePending"
+	ReasonNeedsOperator        alert.Reason = "NeedsOperator"
+)
+
+// Alerts returns the active installation-wide alerts, sorted by message.
+func (c *Control) Alerts() []alert.Alert {
+	out := c.restoreAlert.list()
+	if t := c.current(); t != nil {
+		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
+		for host, message := range t.cluster.world().PoorHosts() {
+			out = append(out, alert.Alert{Reason: ReasonHostUnhealthy, Message: message, Details: details{"host": host}})
+		}
+	}
+	slices.SortFunc(out, func(a, b alert.Alert) int { return cmp.Compare(a.Message, b.Message) })
+	return out
+}
+
+// ServiceAlerts returns the active alerts of one service.
+func (c *Control) ServiceAlerts(name string) []alert.Alert {
+	if message := c.NeedsOperator(name); message != "" {
+		return []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
+	}
+	return nil
+}
+
+type details = map[string]string
+
+// newAlert returns an alert whose message is template with each $key replaced by that detail.
+func newAlert(reason alert.Reason, d details, template string) alert.Alert {
+	message := os.Expand(template, func(key string) string { return d[key] })
+	return alert.Alert{Reason: reason, Details: d, Message: message}
+}
+
+// alertSet holds the active alerts of one component and logs changes to them.
+type alertSet struct {
+	log *slog.Logger
+	// done freezes the set. All peers disconnect when a term ends, which must not raise alerts.
+	done <-chan struct{}
+
+	mu     sync.Mutex
+	active map[alertKey]alert.Alert
+}
+
+type alertKey struct {
+	reason  alert.Reason
+	subject string
+}
+
+// replace makes alerts the active set. Those that were already active keep their start time.
+func (s *alertSet) replace(alerts ...alert.Alert) {
+	select {
+	case <-s.done:
+		return
+	default:
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	previous := s.active
+	s.active = map[alertKey]alert.Alert{}
+	for _, a := range alerts {
+		d := a.Details
+		k := alertKey{a.Reason, cmp.Or(d["record"], d["service"], d["host"], d["gateway"])}
+		if a.Message != previous[k].Message {
+			s.log.Error("alert", "reason", a.Reason, "message", a.Message)
+		}
+		a.Since = cmp.Or(previous[k].Since, time.Now())
+		s.active[k] = a
+		delete(previous, k)
+	}
+	for k := range previous {
+		s.log.Info("alert resolved", "reason", k.reason, "subject", k.subject)
+	}
+}
+
+// resolveGateway removes a gateway's alerts without waiting for the next update.
+func (s *alertSet) resolveGateway(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.active, func(_ alertKey, a alert.Alert) bool { return a.Details["gateway"] == name })
+}
+
+func (s *alertSet) list() []alert.Alert {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.active))
+}
+
+func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
+	orphans := map[string][]string{} // gateways by service
+	for _, g := range w.Gateways {
+		if g.Behind() {
+			out = append(out, newAlert(ReasonGatewayUnreachable, details{"gateway": g.Name},
+				"Gateway $gateway is unreachable, so instances that it may route to keep running. "+
+					"Restart it, or run `fairlead gateways retire $gateway`."))
+		}
+		if g.State == nil {
+			continue
+		}
+		if err := g.State.KeepError; err != "" {
+			out = append(out, newAlert(ReasonGatewayPersistFailed, details{"gateway": g.Name, "error": err},
+				"Gateway $gateway cannot save its routes: $error. Instances in its last saved routes "+
+					"keep running. Check its data directory."))
+		}
+		if g.State.Drifted {
+			d := details{"gateway": g.Name, "count": fmt.Sprint(g.State.Drifts)}
+			out = append(out, newAlert(ReasonGatewayRouteDrift, d,
+				"Gateway $gateway has routes that differ from the published ones (occurrence $count). "+
+					"No instances are stopped until it has reloaded the route table."))
+		}
+		for name := range g.State.Refused {
+			if g.Orphans(name) && !m.snapshot(name).Desired.Exists() {
+				orphans[name] = append(orphans[name], g.Name)
+			}
+		}
+	}
+	for name, gateways := range orphans {
+		d := details{"service": name, "gateways": strings.Join(gateways, ", ")}
+		out = append(out, newAlert(ReasonOrphanedService, d,
+			"Service $service is not in the store, but gateway $gateways still routes to it. "+
+				"Deploy it again, or run `fairlead delete $service`."))
+	}
+	return out
+}
+
+// hostAlerts uses the stored membership, so a new leader raises the same alerts once hosts have
+// had time to reconnect.
+func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert.Alert, unreachable int) {
+	for _, name := range m.hostNames() {
+		absent := termAge
+		if h, seen := w.Hosts[name]; seen {
+			absent = min(absent, h.Silent)
+		}
+		if w.Revoked[name] && !w.IsRetired(name) {
+			out = append(out, newAlert(ReasonHostRevoked, details{"host": name}, service.RevokedHostAdvice(name)))
+		} else if absent >= reportWait && w.HostUnreachable(name) {
+			unreachable++
+			out = append(out, newAlert(ReasonHostUnreachable, details{"host": name},
+				"Host $host is unreachable. Restart it, or run `fairlead hosts retire $host`."))
+		}
+	}
+	for name := range w.Polls {
+		if g := w.CutOff(name); g != "" && termAge >= reportWait {
+			out = append(out, newAlert(ReasonHostPartitioned, details{"host": name, "gateway": g},
+				"Host $host is connected to gateway $gateway but not to the control plane. Its instances "+
+					"keep serving, but cannot be stopped or replaced. Check its network."))
+		}
+	}
+	return out, unreachable
+}
+
+func recordAlerts(m *mirror) (out []alert.Alert) {
+	for k, problem := range m.oddRecords() {
+		out = append(out, newAlert(ReasonUnreadableRecord, details{"record": k.String(), "error": problem},
+			"Store record $record cannot be read: $error."))
+	}
+	for _, s := range m.all() {
+		if message := s.UnreadRoutes(); message != "" {
+			d := details{"record": key(service.KindRoutes, s.Service).String(), "service": s.Service}
+			out = append(out, alert.Alert{Reason: ReasonUnreadableRecord, Message: message, Details: d})
+		}
+	}
+	return out
+}

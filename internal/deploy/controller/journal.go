@@ -1,0 +1,88 @@
+package controller
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// journal stores saga records together with the events that describe their progress.
+type journal struct {
+	op    *operation
+	lead  *leader.Term
+	store store.Store
+}
+
+// Save implements saga.Journal.
+func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
+	before := j.op.snapshot().Saga(r.ID)
+	for _, text := range told(before.Value, r) {
+		staged = append(staged, j.op.event(r, "step", text))
+	}
+	k := key(service.KindSaga, r.ID)
+	if r.Kind == service.WorkDelete && r.State == saga.Done {
+		staged = append(staged, drop(k, version)) // nothing of the service is left, not even this
+	} else {
+		staged = append(staged, put(k, version, r))
+	}
+	if r.Kind == service.WorkDelete {
+		// A teardown erases the history, so it must not add to it.
+		staged = slices.DeleteFunc(slices.Clone(staged), func(x any) bool {
+			w, ok := x.(store.Write)
+			return ok && w.Kind == event.KindEvent && !w.Delete
+		})
+	}
+	if r.State != saga.Running && r.State != saga.Done {
+		staged = append(staged, essential{}) // how an attempt ended, and that it is being undone
+	}
+	return j.op.apply(ctx, staged...)
+}
+
+// Load implements saga.Journal.
+func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
+	var r saga.Record
+	d, err := j.store.Get(ctx, key(service.KindSaga, id))
+	if errors.Is(err, store.ErrNotFound) {
+		return r, 0, nil
+	}
+	if err != nil {
+		return r, 0, err
+	}
+	if err := json.Unmarshal(d.Body, &r); err != nil {
+		return r, 0, fmt.Errorf("cannot read saga %s: %w", id, err)
+	}
+	return r, d.Version, j.lead.Wait(ctx, d.Version)
+}
+
+// told are the lines of history that lead from one state of a record to the next.
+func told(before, after saga.Record) []string {
+	var out []string
+	for i, s := range after.Steps {
+		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
+			out = append(out, fmt.Sprintf("%s %s: %s", after.Kind, s.Name, s.Text))
+		}
+	}
+	if after.Held != "" && after.Held != before.Held {
+		out = append(out, fmt.Sprintf("%s: %s", after.Kind, after.Held))
+	}
+	if before.State == after.State {
+		return out
+	}
+	switch after.State {
+	case saga.Compensating:
+		out = append(out, fmt.Sprintf("%s failed at %s: %s", after.Kind, after.FailedStep, after.Error))
+	case saga.Waiting:
+		out = append(out, fmt.Sprintf("%s waits %s for its next attempt", after.Kind, after.Backoff))
+	case saga.Superseded, saga.Failed:
+		out = append(out, fmt.Sprintf("%s ended: %s", after.Kind, after.Error))
+	}
+	return out
+}

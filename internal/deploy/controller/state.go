@@ -1,0 +1,56 @@
+package controller
+
+import (
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// State gives other leader tasks read access to deployments. It is safe for concurrent use.
+type State struct{ m *mirror }
+
+// State returns the current term's state. Call it only from a task of the controller's elector.
+func (c *Control) State() State { return State{c.latest.Load().mirror} }
+
+// Routes returns the published routes and the sequence of their last change.
+func (s State) Routes() ([]routetable.Route, uint64) { return s.m.fold() }
+
+// RoutesChanged returns a channel that is closed when Routes next changes.
+func (s State) RoutesChanged() <-chan struct{} { return s.m.rerouted.Wait() }
+
+// Knows reports whether any record of the service exists.
+func (s State) Knows(service string) bool { return !s.m.snapshot(service).Empty() }
+
+// Lives reports whether the service exists and is not being deleted.
+func (s State) Lives(service string) bool {
+	d := s.m.snapshot(service).Desired
+	return d.Exists() && !d.Value.Deleted
+}
+
+// Leaving returns the service's slots that are recorded as about to stop.
+func (s State) Leaving(service string) (slots []string) {
+	for _, r := range s.m.snapshot(service).Revisions {
+		for _, slot := range r.Value.Leaving {
+			slots = append(slots, slot.ID)
+		}
+	}
+	return slots
+}
+
+// Excluded reports whether the host is revoked or retired.
+func (s State) Excluded(host string) bool {
+	s.m.mu.Lock()
+	defer s.m.mu.Unlock()
+	return s.m.excludedLocked(host)
+}
+
+// Evicted reports whether the service has routed slots on an excluded host that are not replaced
+// yet. A change advances the sequence that Routes returns.
+func (s State) Evicted(service string) bool {
+	s.m.mu.Lock()
+	defer s.m.mu.Unlock()
+	return s.m.evicted[service]
+}
+
+// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
+func (s State) ReadyPath(service, revision string) string {
+	return s.m.snapshot(service).Revision(revision).Value.Template.ReadyPath
+}

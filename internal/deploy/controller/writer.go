@@ -1,0 +1,120 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// writer commits as the leader and waits for the mirror, so that callers read their own writes.
+type writer struct {
+	lead   *leader.Term
+	mirror *mirror
+	ids    *idGenerator
+}
+
+// apply commits the staged writes and checks atomically and returns the commit's sequence. After
+// a conflict it waits until the mirror has the conflicting document and returns saga.ErrStale.
+func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
+	var a store.Apply
+	for _, x := range staged {
+		switch x := x.(type) {
+		case store.Write:
+			a.Writes = append(a.Writes, x)
+		case []store.Write:
+			a.Writes = append(a.Writes, x...)
+		case store.Check:
+			a.Checks = append(a.Checks, x)
+		case essential:
+			a.Essential = true
+		default:
+			panic(fmt.Sprintf("controller: cannot stage a %T", x))
+		}
+	}
+	sequence, err := w.lead.Apply(ctx, a)
+	if conflict := store.AsConflict(err); conflict != nil {
+		return 0, cmp.Or(w.lead.Wait(ctx, conflict.Stands.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
+	}
+	if err != nil {
+		return 0, err
+	}
+	return sequence, w.lead.Wait(ctx, sequence)
+}
+
+// event returns a write that adds an event of saga r to the named service's history.
+func (w *writer) event(name string, r saga.Record, kind, text string) store.Write {
+	return put(key(event.KindEvent, name+"."+w.ids.mint()), 0, event.Event{
+		Service: name, At: time.Now(), Generation: r.Generation,
+		Revision: r.Subject, Attempt: r.Attempt, Kind: kind, Text: text,
+	})
+}
+
+// note is like event, for events that do not belong to a saga.
+func (w *writer) note(name, kind, text string) store.Write {
+	return w.event(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, text)
+}
+
+// essential marks a batch that brings the system back to safety.
+type essential struct{}
+
+// put writes v over what stood at version; zero means that nothing stood.
+func put(key store.Key, version uint64, v any) store.Write {
+	b, err := json.Marshal(v)
+	if err != nil { // our records hold nothing that JSON cannot say
+		panic("control: cannot encode " + key.String() + ": " + err.Error())
+	}
+	return store.Write{Key: key, Expect: version, Body: b}
+}
+
+func drop(key store.Key, version uint64) store.Write {
+	return store.Write{Key: key, Expect: version, Delete: true}
+}
+
+func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name} }
+
+func putRevision(d service.Doc[service.Revision]) store.Write {
+	return put(key(service.KindRevision, d.Value.Name), d.Version, d.Value)
+}
+
+func putCatalog(d service.Doc[service.Catalog]) store.Write {
+	return put(key(service.KindCatalog, d.Value.Service), d.Version, d.Value)
+}
+
+// checkDoc binds an Apply to what was read and is not written.
+func checkDoc[T any](kind, name string, d service.Doc[T]) store.Check {
+	return store.Check{Key: key(kind, name), Version: d.Version}
+}
+
+// idGenerator creates ULIDs that sort in the order of their creation.
+type idGenerator struct {
+	mu            sync.Mutex
+	rand, entropy io.Reader
+}
+
+// mint returns an identity: an instant plus random, in order within this process.
+func (g *idGenerator) mint() string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	id, err := ulid.New(ulid.Timestamp(time.Now()), g.entropy)
+	if errors.Is(err, ulid.ErrMonotonicOverflow) {
+		g.entropy = ulid.Monotonic(g.rand, 0)
+		id, err = ulid.New(ulid.Timestamp(time.Now()), g.entropy)
+	}
+	if err != nil { // the source of randomness is broken: nothing can be told apart any more
+		panic("control: cannot mint an identity: " + err.Error())
+	}
+	return id.String()
+}

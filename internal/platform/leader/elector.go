@@ -1,0 +1,198 @@
+// Package leader elects one control-plane replica through a lease in the store, and runs tasks on
+// it for as long as it leads. Tasks write through the [Term], which fences every commit with the
+// leader's epoch.
+package leader
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Config configures an Elector. Only Store is required.
+type Config struct {
+	Store store.Store
+	// Name and Address identify this replica to standbys.
+	Name, Address string
+	// LockIsLease means that only one process can open the store, so no lease is needed.
+	LockIsLease bool
+	// OnChange is called with true before any task runs, and with false when they are canceled.
+	OnChange func(leading bool)
+	Logger   *slog.Logger
+}
+
+// Task is work that runs only on the leader, once per term.
+type Task struct {
+	// Index, if set, returns the task's index of the store for a new term. It must not write. The
+	// indexes of all tasks are loaded before any task runs.
+	Index func(*Term) watchcache.Index
+	// Run must return when ctx is done. The next term does not begin until it has.
+	Run func(ctx context.Context, t *Term)
+}
+
+// Elector campaigns for leadership on behalf of one replica. It is safe for concurrent use.
+type Elector struct {
+	cfg         Config
+	termChanged notify.Broadcast
+
+	mu        sync.Mutex
+	term      *Term         // nil on a standby
+	other     Info          // the leader that this standby last saw
+	renewedAt time.Time     // when that leader's lease was last seen to change
+	resumed   chan struct{} // closed when the suspension ends; nil if not suspended
+}
+
+// New returns an Elector that does nothing until Run is called.
+func New(cfg Config) *Elector {
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.OnChange == nil {
+		cfg.OnChange = func(bool) {}
+	}
+	return &Elector{cfg: cfg}
+}
+
+// Run alternates between campaigning and leading until ctx is done and all tasks have returned.
+func (e *Elector) Run(ctx context.Context, tasks ...Task) {
+	for ; ctx.Err() == nil; retry.Sleep(ctx, pollInterval) {
+		problem := "cannot acquire leadership"
+		t, err := e.campaign(ctx)
+		if err == nil {
+			problem, err = "lost leadership", e.lead(ctx, t, tasks)
+		}
+		if ctx.Err() == nil {
+			e.cfg.Logger.Warn(problem, "error", err)
+		}
+	}
+}
+
+// lead runs t, and a further term after each suspension. It returns why leadership ended.
+func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
+	for {
+		if err := e.runTerm(ctx, t, tasks); !errors.Is(err, errSuspended) || ctx.Err() != nil {
+			return err
+		}
+		e.cfg.Logger.Warn("leader suspended for a drill")
+		next, err := e.awaitResume(ctx, t)
+		if err != nil {
+			t.release(ctx)
+			return err
+		}
+		t = next
+	}
+}
+
+func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err error) {
+	ctx, end := context.WithCancelCause(parent)
+	defer end(nil)
+	t.end, t.done = end, ctx.Done()
+	var indexes []watchcache.Index
+	for _, task := range tasks {
+		if task.Index != nil {
+			indexes = append(indexes, task.Index(t))
+		}
+	}
+	if t.cache, err = watchcache.Open(ctx, e.cfg.Store, e.cfg.Logger, indexes...); err != nil {
+		return err
+	}
+	e.cfg.Logger.Info("became leader", "epoch", t.FirstEpoch, "reason", t.reason)
+	e.cfg.OnChange(true)
+	t.cache.Notify()
+	var running sync.WaitGroup
+	running.Go(func() { t.keepAlive(ctx) })
+	running.Go(func() { end(t.cache.Run(ctx)) })
+	for _, task := range tasks {
+		running.Go(func() { task.Run(ctx, t) })
+	}
+	e.setTerm(t)
+	<-ctx.Done()
+	e.setTerm(nil)
+	e.cfg.OnChange(false)
+	running.Wait()
+	if parent.Err() != nil {
+		t.release(parent)
+	}
+	return context.Cause(ctx)
+}
+
+func (e *Elector) setTerm(t *Term) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.term, e.other = t, Info{}
+	e.termChanged.Notify()
+}
+
+// Term returns the current term, or nil if this replica is not leading.
+func (e *Elector) Term() *Term {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.term
+}
+
+// Leading reports whether a term is running.
+func (e *Elector) Leading() bool { return e.Term() != nil }
+
+// Epoch returns the current epoch, or zero if this replica is not leading.
+func (e *Elector) Epoch() view.Epoch {
+	if t := e.Term(); t != nil {
+		return t.Epoch()
+	}
+	return view.Epoch{}
+}
+
+// AwaitTerm waits up to a second for a term to begin if no other replica can lead, so that the
+// first requests after a start need not be retried.
+func (e *Elector) AwaitTerm(ctx context.Context) {
+	if changed := e.termChanged.Wait(); e.cfg.LockIsLease && !e.Leading() {
+		select {
+		case <-changed:
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Info describes the leader as a standby sees it.
+type Info struct {
+	Holder  string // empty if no leader is known
+	Address string // of the leader's API; may be empty
+	// LeaseAge is the time since a renewal was last seen. It also grows if the store is down.
+	LeaseAge time.Duration
+}
+
+// Leader returns the last known leader, or zero while this replica leads.
+func (e *Elector) Leader() Info {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	info := e.other
+	if info.Holder != "" {
+		info.LeaseAge = time.Since(e.renewedAt)
+	}
+	return info
+}
+
+// NotLeading returns the error with which a standby rejects a request. It wraps
+// errcode.Unavailable and has a Leader method that returns the leader's address.
+func (e *Elector) NotLeading() error { return notLeadingError(e.Leader()) }
+
+type notLeadingError Info
+
+func (e notLeadingError) Leader() string { return e.Address }
+func (e notLeadingError) Unwrap() error  { return errcode.Unavailable }
+
+func (e notLeadingError) Error() string {
+	if e.Holder == "" {
+		return "this replica is not the leader"
+	}
+	return fmt.Sprintf("this replica is not the leader; the leader is %s at %s", e.Holder, e.Address)
+}

@@ -1,0 +1,81 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+var errSuspended = errors.New("the leader is suspended for a drill")
+
+// Suspend simulates a control-plane outage of length d. It ends the term but keeps the lease, so
+// that no standby takes over. It returns at once, with errcode.Unavailable on a standby.
+func (e *Elector) Suspend(d time.Duration) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.term == nil {
+		return errcode.New(errcode.Unavailable, "", "this replica is not the leader")
+	}
+	resumed := make(chan struct{})
+	e.resumed = resumed
+	time.AfterFunc(d, func() { e.resume(resumed) })
+	e.term.end(errSuspended)
+	return nil
+}
+
+// Resume ends the current suspension, if any.
+func (e *Elector) Resume() { e.resume(e.suspension()) }
+
+// Suspended reports whether a suspension is in progress.
+func (e *Elector) Suspended() bool { return e.suspension() != nil }
+
+func (e *Elector) suspension() chan struct{} {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.resumed
+}
+
+func (e *Elector) resume(suspension chan struct{}) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if suspension != nil && e.resumed == suspension {
+		close(suspension)
+		e.resumed = nil
+	}
+}
+
+// awaitResume renews t's lease until the suspension ends, and returns the next term. That term has
+// a new epoch, because its tasks restart their version counters.
+func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
+	renewed := time.Now()
+	for resumed := e.suspension(); resumed != nil; {
+		if began := time.Now(); !e.cfg.LockIsLease {
+			switch err := t.heartbeat(ctx, false); {
+			case err == nil:
+				renewed = began
+			case errors.Is(err, ErrDeposed):
+				return nil, err
+			case time.Since(renewed) >= leaseDuration:
+				return nil, fmt.Errorf("%w: %w", errExpired, err)
+			}
+		}
+		select {
+		case <-resumed:
+			resumed = nil
+		case <-time.After(renewInterval):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	l, err := readLease(ctx, e.cfg.Store)
+	if err != nil {
+		return nil, err
+	}
+	if l.epochVersion != t.fence().Version {
+		return nil, ErrDeposed
+	}
+	return e.acquire(ctx, l, "Resumed")
+}

@@ -1,0 +1,148 @@
+package leader
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// ErrDeposed means that a write was rejected because the term's epoch has been superseded.
+var ErrDeposed = errors.New("another replica is the leader")
+
+const commitRetryDelay = 100 * time.Millisecond
+
+// Term is one uninterrupted period of leadership. It is safe for concurrent use.
+type Term struct {
+	// FirstCommit and FirstEpoch are the store sequence and epoch number that began the term.
+	FirstCommit, FirstEpoch uint64
+
+	cfg      Config
+	reason   string    // why the lease was available
+	acquired time.Time // taken before the commit, so that the lease is never overestimated
+	cache    *watchcache.Cache
+	end      context.CancelCauseFunc
+	done     <-chan struct{}
+
+	mu      sync.Mutex
+	epoch   view.Epoch
+	version uint64          // of the epoch record
+	nonces  map[string]bool // of every epoch that this term has tried to write
+}
+
+// Done is closed when the term ends.
+func (t *Term) Done() <-chan struct{} { return t.done }
+
+// Sequence returns a store sequence that advances whenever a document of one of the kinds changes.
+func (t *Term) Sequence(kinds ...string) uint64 { return t.cache.LastChange(kinds...) }
+
+// Wait blocks until the tasks' indexes contain the commit with the given sequence.
+func (t *Term) Wait(ctx context.Context, sequence uint64) error { return t.cache.Wait(ctx, sequence) }
+
+// Epoch returns the epoch that fences the term's commands. RaiseEpoch changes it.
+func (t *Term) Epoch() view.Epoch {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.epoch
+}
+
+func (t *Term) fence() store.Check {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return store.Check{Key: epochKey, Version: t.version}
+}
+
+// Commit is Apply for plain writes. With none, it verifies that this replica is still the leader.
+func (t *Term) Commit(ctx context.Context, writes []store.Write) error {
+	_, err := t.Apply(ctx, store.Apply{Writes: writes})
+	return err
+}
+
+// Apply assigns a an ID, commits it if the epoch is still current, and returns its sequence.
+// If the epoch has been superseded, Apply ends the term and returns ErrDeposed.
+func (t *Term) Apply(ctx context.Context, a store.Apply) (uint64, error) {
+	checks := slices.Clip(a.Checks)
+	for {
+		a.Checks = append(checks, t.fence())
+		sequence, err := t.applyUntilKnown(ctx, a)
+		conflict := store.AsConflict(err)
+		if conflict == nil || conflict.Key != epochKey {
+			return sequence, err
+		}
+		if err := t.resolveConflict(conflict); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// applyUntilKnown repeats a under one ID until its outcome is known or cannot be learned.
+func (t *Term) applyUntilKnown(ctx context.Context, a store.Apply) (uint64, error) {
+	a.ID = newID()
+	for {
+		res, err := t.cfg.Store.Apply(ctx, a)
+		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) {
+			return res.Sequence, err
+		}
+		if retry.Sleep(ctx, commitRetryDelay); ctx.Err() != nil {
+			return 0, err
+		}
+	}
+}
+
+// resolveConflict handles a conflict on the epoch record. It adopts the stored epoch if this term
+// wrote it, and otherwise ends the term.
+func (t *Term) resolveConflict(c *store.ConflictError) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var r epochRecord
+	if c.Stands.Version == c.Expected || json.Unmarshal(c.Stands.Body, &r) != nil || !t.nonces[r.Nonce] {
+		t.end(ErrDeposed)
+		return ErrDeposed
+	}
+	t.adoptLocked(r, c.Stands.Version)
+	return nil
+}
+
+func (t *Term) adoptLocked(r epochRecord, version uint64) {
+	t.version = version
+	t.epoch = view.Epoch{Incarnation: t.cfg.Store.Incarnation(), Number: r.Number, Nonce: r.Nonce}
+}
+
+// RaiseEpoch continues the term with an epoch above the given number. A leader needs this when
+// its store was restored from a backup and peers have seen later epochs. If calls overlap, one of
+// them takes effect.
+func (t *Term) RaiseEpoch(ctx context.Context, above uint64) error {
+	err := t.writeEpoch(ctx, above)
+	if conflict := store.AsConflict(err); conflict != nil {
+		return t.resolveConflict(conflict)
+	}
+	return err
+}
+
+func (t *Term) writeEpoch(ctx context.Context, above uint64, checks ...store.Check) error {
+	next := epochRecord{Nonce: newID(), Holder: t.cfg.Name, Address: t.cfg.Address, Taken: time.Now()}
+	t.mu.Lock()
+	version := t.version
+	next.Number = max(above, t.epoch.Number) + 1
+	t.nonces[next.Nonce] = true
+	t.mu.Unlock()
+	body, err := json.Marshal(next)
+	if err != nil {
+		return err
+	}
+	writes := []store.Write{{Key: epochKey, Expect: version, Body: body}}
+	sequence, err := t.applyUntilKnown(ctx, store.Apply{Checks: checks, Writes: writes})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err == nil && sequence > t.version {
+		t.adoptLocked(next, sequence)
+	}
+	return err
+}
