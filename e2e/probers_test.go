@@ -104,7 +104,7 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 
 	probers[1].signal(syscall.SIGSTOP)
 	eventually(t, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Gone })
-	if out := p.must("cluster", "info").stdout; !strings.Contains(out, "prober p-a2 of zone a has been silent") {
+	if out := p.must("cluster", "info").stdout; !strings.Contains(out, "Prober p-a2 in zone a has been unreachable") {
 		t.Errorf("no alarm names it:\n%s", out)
 	}
 	probers[0].kill()

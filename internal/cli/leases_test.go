@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -21,20 +21,20 @@ func (p *plane) Register(_ context.Context, r lease.Registration) (string, error
 	id := "lease-of-" + r.Service
 	return id, errors.Join(
 		p.put(ownership.Kind, r.Service, ownership.Record{Service: r.Service, Source: ownership.Lease}),
-		p.put(engine.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.By, Address: r.Address}))
+		p.put(history.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.By, Address: r.Address}))
 }
 
 func (p *plane) Renew(string, string, workload.Word) error { return nil }
 
 func (p *plane) Deregister(_, id string) error {
-	return errors.Join(p.erase(ownership.Kind, strings.TrimPrefix(id, "lease-of-")), p.erase(engine.KindInstance, id))
+	return errors.Join(p.erase(ownership.Kind, strings.TrimPrefix(id, "lease-of-")), p.erase(history.KindInstance, id))
 }
 
 // awaitLease waits until a service has a lease, or none.
 func (p *plane) awaitLease(name string, want bool) error {
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		var row registry.Instance
-		if err := p.read(engine.KindInstance, "lease-of-"+name, &row); err != nil {
+		if err := p.read(history.KindInstance, "lease-of-"+name, &row); err != nil {
 			return err
 		}
 		if (row.ID != "") == want {

@@ -31,7 +31,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -301,8 +303,8 @@ func (p *plane) Decide(_ context.Context, name string, d engine.GuardDecision) (
 }
 
 // Probers are one that is well, one that is doubted, and one that is silent.
-func (p *plane) Probers() (all []engine.ProberState, unlooked int, observing bool) {
-	return []engine.ProberState{
+func (p *plane) Probers() (all []scheduler.ProberState, unlooked int, observing bool) {
+	return []scheduler.ProberState{
 		{Name: "p1", Zone: "a", Connected: true, Targets: 12, Assignment: 7},
 		{Name: "p2", Zone: "a", Connected: true, Targets: 12, Borrowed: 3, Assignment: 7, Suspect: time.Unix(1_700_000_000, 0), Why: "9 of the 12 targets that it looked at last failed"},
 		{Name: "p3", Zone: "b", Gone: true, Silent: 40 * time.Second},
@@ -521,11 +523,11 @@ func (p *plane) do(args []string) error {
 		p.instances = append(p.instances, workload.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: workload.InstanceLive, Pid: 42})
 		return nil
 	case "judged": // a transition of an instance
-		x := engine.Record{
+		x := history.Record{
 			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingCallers,
 			From: eligibility.Eligible, Why: "a third fails", Row: registry.Instance{Handle: 1},
 		}
-		return p.put(engine.KindTransition, args[1]+".000000000007.1", x)
+		return p.put(history.KindTransition, args[1]+".000000000007.1", x)
 	case "trips": // the guard of a group, in a mode
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -218,7 +218,7 @@ type leaderReader struct {
 // Alarms are the installation's, or what only a person can settle of a service.
 func (l leaderReader) Alarms(name string) []string {
 	if name == "" {
-		alarms := append(alertMessages(l.Control.Alerts()), l.discovery.Alarms()...)
+		alarms := append(alertMessages(l.Control.Alerts()), alertMessages(l.discovery.Alerts())...)
 		if l.Suspended() {
 			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead cluster drill end ends it")
 		} else if !l.Leading() {
@@ -235,8 +235,8 @@ func (l leaderReader) Alarms(name string) []string {
 		return alarms
 	}
 	alarms := alertMessages(l.Control.ServiceAlerts(name))
-	for _, a := range l.discovery.ServiceAlarms(name) {
-		alarms = append(alarms, fmt.Sprintf("%s (since %s)", a.Text, a.Since.Format("15:04:05 UTC")))
+	for _, a := range l.discovery.ServiceAlerts(name) {
+		alarms = append(alarms, fmt.Sprintf("%s (since %s)", a.Message, a.Since.Format("15:04:05 UTC")))
 	}
 	return alarms
 }

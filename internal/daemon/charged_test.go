@@ -36,7 +36,7 @@ func TestCallersOfAZoneThatFailEverywhereAreChargedByWhatTheirResolversTell(t *t
 	call := time.NewTicker(5 * time.Millisecond)
 	defer call.Stop()
 	text := ""
-	for end, n := time.Now().Add(time.Minute), 0; !strings.Contains(text, `fairlead_discovery_alarms{alarm="callers",service="pay"} 1`); n++ {
+	for end, n := time.Now().Add(time.Minute), 0; !strings.Contains(text, `fairlead_discovery_alarms{alarm="ClientsFailing",service="pay"} 1`); n++ {
 		if time.Now().After(end) {
 			t.Fatal("nobody is charged")
 		}

@@ -10,7 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
@@ -31,7 +31,7 @@ func (c *controlRole) probing() ingest.Probing {
 }
 
 // proberStream says what the plane says by the wire's words.
-type proberStream struct{ *engine.ProberStream }
+type proberStream struct{ *scheduler.ProberStream }
 
 func (s proberStream) News() (out []*pb.ProbeResponse) {
 	n := s.ProberStream.News()
@@ -52,9 +52,9 @@ func (s proberStream) News() (out []*pb.ProbeResponse) {
 }
 
 func (s proberStream) Take(m *pb.ProbeLooks) bool {
-	looks := make([]engine.ProbeLook, len(m.GetLooks()))
+	looks := make([]scheduler.ProbeLook, len(m.GetLooks()))
 	for i, l := range m.GetLooks() {
-		looks[i] = engine.ProbeLook{
+		looks[i] = scheduler.ProbeLook{
 			Instance: l.GetInstance(), Result: resultOf(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 			Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 		}

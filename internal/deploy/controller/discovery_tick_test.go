@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
@@ -305,7 +306,7 @@ func (f *tickFleet) metric(name string) float64 {
 }
 
 // runTickProber reports a successful probe of each assigned target at the assigned interval.
-func runTickProber(s *engine.ProberStream) {
+func runTickProber(s *scheduler.ProberStream) {
 	type target struct{ handle, seconds uint32 }
 	var targets []target // sorted by handle
 	find := func(handle uint32) (int, bool) {
@@ -313,7 +314,7 @@ func runTickProber(s *engine.ProberStream) {
 			return cmp.Compare(x.handle, h)
 		})
 	}
-	var results []engine.ProbeLook
+	var results []scheduler.ProbeLook
 	clock := time.NewTicker(time.Second)
 	for second := uint32(1); ; {
 		select {
@@ -336,7 +337,7 @@ func runTickProber(s *engine.ProberStream) {
 			results = results[:0]
 			for _, x := range targets {
 				if (x.handle+second)%x.seconds == 0 {
-					results = append(results, engine.ProbeLook{Instance: x.handle})
+					results = append(results, scheduler.ProbeLook{Instance: x.handle})
 				}
 			}
 			s.Take(uint64(second), results)

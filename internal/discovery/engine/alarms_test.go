@@ -23,9 +23,9 @@ func (l *leading) alarmed(t *testing.T) string {
 	t.Helper()
 	synctest.Wait()
 	var out []string
-	for _, a := range l.ServiceAlarms("s") {
-		out = append(out, a.Kind)
-		if a.Text == "" || a.Since.IsZero() {
+	for _, a := range l.ServiceAlerts("s") {
+		out = append(out, string(a.Reason))
+		if a.Message == "" || a.Since.IsZero() {
 			t.Errorf("an alarm says %+v", a)
 		}
 	}
@@ -59,7 +59,7 @@ func (r *rig) events() (out []string) {
 		if err := json.Unmarshal(d.Body, &e); err != nil {
 			r.t.Fatal(err)
 		}
-		out = append(out, fmt.Sprint(e.Service, " ", e.Kind, " ", e.Text))
+		out = append(out, fmt.Sprint(e.Service, " ", e.Kind, " ", strings.Split(e.Text, ":")[0]))
 	}
 	return out
 }
@@ -77,7 +77,7 @@ func TestTheLastEligibleInstanceAndTheGuardAreAlarmsUntilTheyAreOver(t *testing.
 			}
 		}
 		expect("")
-		for i, want := range []string{"", "", "guard", "last-eligible guard"} {
+		for i, want := range []string{"", "", "GuardTripped", "NoHealthyInstances GuardTripped"} {
 			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
 			time.Sleep(2 * time.Second)
 			expect(want)
@@ -88,10 +88,10 @@ func TestTheLastEligibleInstanceAndTheGuardAreAlarmsUntilTheyAreOver(t *testing.
 		time.Sleep(40 * time.Second)
 		expect("")
 		want := []string{
-			"s alarm the fraction guard disregards health: of s-00001 in z only 1 of 4 are in rotation by their verdicts",
-			"s alarm no instance is in rotation by its verdict, and none left by plan",
-			"s alarm over: no instance is in rotation by its verdict, and none left by plan",
-			"s alarm over: the fraction guard disregards health: of s-00001 in z only 0 of 4 are in rotation by their verdicts",
+			"s alarm GuardTripped",
+			"s alarm NoHealthyInstances",
+			"s alarm NoHealthyInstances resolved",
+			"s alarm GuardTripped resolved",
 		}
 		if d := cmp.Diff(want, r.events()); d != "" {
 			t.Error(d)
@@ -107,7 +107,7 @@ func TestLostObservationIsAnAlarmAndNobodyLeaves(t *testing.T) {
 		time.Sleep(40 * time.Second)
 		r.hosts.edit(func() { r.hosts.silent = time.Minute })
 		time.Sleep(40 * time.Second)
-		if got := l.alarmed(t); got != "observation" {
+		if got := l.alarmed(t); got != "HealthUnknown" {
 			t.Errorf("alarms are %q", got)
 		}
 		r.expect(l, "i1 unknown unseen, i2 unknown unseen, i3 unknown unseen")
@@ -129,7 +129,7 @@ func TestAMissedBudgetOfWithdrawalsIsAnAlarmUntilItIsKept(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		f.say(map[string]string{"s": "too late: gateway/g1", "unknown": "?"})
 		time.Sleep(2 * time.Second)
-		if got := l.alarmed(t); got != "withdrawals" {
+		if got := l.alarmed(t); got != "SlowPropagation" {
 			t.Errorf("alarms are %q", got)
 		}
 		f.say(nil)
@@ -137,7 +137,7 @@ func TestAMissedBudgetOfWithdrawalsIsAnAlarmUntilItIsKept(t *testing.T) {
 		if got := l.alarmed(t); got != "" {
 			t.Errorf("alarms are %q once it is kept", got)
 		}
-		if d := cmp.Diff([]string{"s alarm too late: gateway/g1", "s alarm over: too late: gateway/g1"}, r.events()); d != "" {
+		if d := cmp.Diff([]string{"s alarm SlowPropagation", "s alarm SlowPropagation resolved"}, r.events()); d != "" {
 			t.Error(d)
 		}
 	})
@@ -192,7 +192,7 @@ func TestAZoneOfCallersThatFailsEverywhereIsAnAlarmAndNobodyLeaves(t *testing.T)
 			t.Errorf("alarms are %q to begin with", got)
 		}
 		seconds(20, "b")
-		if got := l.alarmed(t); got != "callers" {
+		if got := l.alarmed(t); got != "ClientsFailing" {
 			t.Errorf("alarms are %q", got)
 		}
 		r.expect(l, "i1 eligible serving, i2 eligible serving, i3 eligible serving")
@@ -200,8 +200,8 @@ func TestAZoneOfCallersThatFailsEverywhereIsAnAlarmAndNobodyLeaves(t *testing.T)
 		if got := l.alarmed(t); got != "" {
 			t.Errorf("alarms are %q once they do well", got)
 		}
-		text := "callers of zone b fail everywhere, others do not: charged to them, and to no instance"
-		if d := cmp.Diff([]string{"s alarm " + text, "s alarm over: " + text}, r.events()); d != "" {
+		text := "ClientsFailing"
+		if d := cmp.Diff([]string{"s alarm " + text, "s alarm " + text + " resolved"}, r.events()); d != "" {
 			t.Error(d)
 		}
 	})
@@ -218,9 +218,9 @@ func TestAHostThatDropsTooMuchAtOnceIsAnAlarmUntilItIsBelievedAgain(t *testing.T
 			what, want string
 			edit       func()
 		}{
-			{"an answer that lacks three of four", "dropped", func() { r.hosts.all, r.hosts.answers = all[:1], 1 }},
+			{"an answer that lacks three of four", "RemovalUnconfirmed", func() { r.hosts.all, r.hosts.answers = all[:1], 1 }},
 			{"the right one again", "", func() { r.hosts.all, r.hosts.answers = all, 2 }},
-			{"one that lacks them once more", "dropped", func() { r.hosts.all, r.hosts.answers = all[:1], 3 }},
+			{"one that lacks them once more", "RemovalUnconfirmed", func() { r.hosts.all, r.hosts.answers = all[:1], 3 }},
 			{"another that does", "", func() { r.hosts.answers = 4 }},
 		} {
 			r.hosts.edit(c.edit)
@@ -229,8 +229,8 @@ func TestAHostThatDropsTooMuchAtOnceIsAnAlarmUntilItIsBelievedAgain(t *testing.T
 				t.Errorf("%s: alarms are %q, want %q", c.what, got, c.want)
 			}
 		}
-		text := "host a no longer lists 3 of 4 instances, and does not say why: they stay until another answer says so too; see fairlead source diff"
-		want := []string{"s alarm " + text, "s alarm over: " + text, "s alarm " + text, "s alarm over: " + text}
+		text := "RemovalUnconfirmed"
+		want := []string{"s alarm " + text, "s alarm " + text + " resolved", "s alarm " + text, "s alarm " + text + " resolved"}
 		if d := cmp.Diff(want, r.events()); d != "" {
 			t.Error(d)
 		}

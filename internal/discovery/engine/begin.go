@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
 	"math"
 	"slices"
@@ -12,12 +11,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -34,15 +37,14 @@ const (
 
 // term is what is held while this control leads.
 type term struct {
-	p       *Plane
-	lead    Lead
-	log     *slog.Logger
-	ingest  *evidence.Ingest
-	keeper  *evidence.Keeper
-	archive Archive
-	records *records
-	flush   chan struct{} // holds one: it is time to write a segment
-	hurried chan struct{} // holds one: something is urgent
+	p        *Plane
+	lead     Lead
+	log      *slog.Logger
+	ingest   *evidence.Ingest
+	archiver *history.Archiver
+	flush    chan struct{} // signals a full evidence segment
+	records  *history.Writer
+	hurried  chan struct{} // holds one: something is urgent
 
 	mu         sync.Mutex
 	reg        *registry.Registry
@@ -56,36 +58,36 @@ type term struct {
 	tripDocs   map[string]string               // :: service → its trips as they are, or are to be, on disk
 	reserved   uint32                          // the first handle that the store does not know to be taken
 	known      map[string]bool                 // :: service → the evaluator has its route
-	alarms     map[string]map[string]Alarm     // :: service → kind → alarm in force
-	fares      map[string]*fares               // :: service → how its requests fare; none that are quiet
-	unroutedAs map[string][]string             // :: service without a deployment → revisions in its view
-	readAt     uint64                          // sequence at which contracts were read
-	routesAt   uint64                          // sequence at which routes were read
-	followed   uint64                          // routesAt as who waits for it was told
-	routed     map[string]routetable.Route     // :: service → its route, as the evaluator has it
-	turning    map[string]bool                 // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
+	alerts     *alertSet
+	fares      map[string]*fares           // :: service → how its requests fare; none that are quiet
+	unroutedAs map[string][]string         // :: service without a deployment → revisions in its view
+	readAt     uint64                      // sequence at which contracts were read
+	routesAt   uint64                      // sequence at which routes were read
+	followed   uint64                      // routesAt as who waits for it was told
+	routed     map[string]routetable.Route // :: service → its route, as the evaluator has it
+	turning    map[string]bool             // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
 	sealed     uint64
 	rest       slo.Rest // what waits to be published
 	tempo      slo.Pace
 	began      time.Time
 	took       time.Duration // of the last second, for its work
-	probing    *probing
+	probes     *scheduler.Scheduler
 	detection  detection
 	sealedAt   time.Time // of the last tick, for people
-	away       bucketAway
-	over       bool // the term has ended
 }
 
 // begin rebuilds from the recorded transitions and the kept ticks. Nil: ctx
 // ended before the store answered.
 func (p *Plane) begin(ctx context.Context, l Lead) *term {
 	t := &term{
-		routed: map[string]routetable.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), keeper: evidence.NewKeeper(p.cfg.Bucket, l.Epoch().Incarnation), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1), archive: NewArchive(p.cfg.Bucket),
+		routed: map[string]routetable.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1),
 		contracts: map[string]eligibility.Contract{}, governed: map[string]policy.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{},
-		known: map[string]bool{}, alarms: map[string]map[string]Alarm{}, fares: map[string]*fares{}, unroutedAs: map[string][]string{},
+		known: map[string]bool{}, fares: map[string]*fares{}, unroutedAs: map[string][]string{},
 	}
+	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: p.cfg.Now, log: p.log, event: t.event}
 	t.detection.begin(p.detected)
-	t.records = newRecords(l, p.log, t.living)
+	t.records = history.NewWriter(l.Commit, p.log)
+	t.archiver = t.newArchiver()
 	for {
 		had, ok := t.load(ctx)
 		if ok && t.rebuild(ctx, had) {
@@ -97,7 +99,7 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 			t.publish(true)
 			return t
 		}
-		pause(ctx, retryAfter)
+		retry.Sleep(ctx, time.Second)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -106,39 +108,26 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 
 // had is what the store held when the term began.
 type had struct {
+	probers  []store.Document
 	handles  map[string]uint32            // by instance ID
-	recorded map[string]Record            // :: instance → its last record
+	recorded map[string]history.Record    // :: instance → its last record
 	rows     map[string]registry.Instance // :: instance → its row
 	trips    []store.Document             // of guards that a person decides
 }
 
 // load reads the contracts, the recorded transitions and the rows.
 func (t *term) load(ctx context.Context) (h had, ok bool) {
-	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindTransition})
-	if err != nil {
-		t.log.Warn("cannot read the recorded transitions", "error", err)
-		return h, false
-	}
-	h.recorded, h.handles = map[string]Record{}, map[string]uint32{}
-	for _, d := range docs {
-		var x Record
-		if err := json.Unmarshal(d.Body, &x); err != nil {
-			t.log.Warn("a recorded transition cannot be read and is passed over", "record", d.Key, "error", err)
-			continue
-		}
-		t.records.note(x)
-		if h.recorded[x.Instance].Tick <= x.Tick {
-			h.recorded[x.Instance] = x
+	docs := map[string][]store.Document{}
+	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber} {
+		var err error
+		if docs[kind], _, err = t.p.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
+			t.log.Warn("cannot load discovery state", "kind", kind, "error", err)
+			return h, false
 		}
 	}
-	if h.trips, _, err = t.p.cfg.Store.List(ctx, store.Query{Kind: KindGuard}); err != nil {
-		t.log.Warn("cannot read the trips of guards", "error", err)
-		return h, false
-	}
-	if h.rows, ok = t.readRows(ctx); !ok {
-		return h, false
-	}
-	return h, t.loadProbers(ctx) && t.readContracts(ctx)
+	h = had{trips: docs[KindGuard], probers: docs[scheduler.KindProber], handles: map[string]uint32{}}
+	h.recorded, h.rows = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
+	return h, t.readContracts(ctx)
 }
 
 // rebuild makes evaluator and registry as they were. False says that the store
@@ -167,15 +156,16 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 	e := t.lead.Epoch()
 	from = max(from, last-rebuildFrom)
 	t.eval = evaluate.New(view.Version{Region: t.p.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
-	t.eval.Prober = t.probing.name
 	t.first = last + 1
-	t.ingest = evidence.New(last, watchFor)
+	t.ingest = evidence.New(last, scheduler.WatchTicks)
+	t.probes = t.newScheduler(h.probers)
+	t.eval.Prober = t.probes.ProberName
 	t.inventory = t.newInventory(sources, h.handles)
 	for _, row := range rows {
 		t.contract(row.Service)
 		row = t.inventory.Restore(row, last)
 		t.know(row)
-		t.records.stage(row)
+		t.records.Stage(row)
 	}
 	evaluate.Rebuild(t.eval, rows, states, kept.Ticks)
 	t.restoreTrips(h.trips)
@@ -205,7 +195,7 @@ func (t *term) standing(h had, sources []source.Source) (rows []registry.Instanc
 			return s.Name() == row.Source && s.Traits().Deployed
 		})
 		if row.Gone || deployed && (!t.lead.Knows(row.Service) || t.lead.Excluded(row.Scope)) {
-			t.records.unstage(id)
+			t.records.Unstage(id)
 			continue
 		}
 		rows = append(rows, row)
@@ -225,14 +215,14 @@ func (t *term) kept(ctx context.Context, from, last int64) (evidence.Kept, int64
 	defer cancel()
 	soon, cancelSoon := context.WithTimeout(within, answerWait)
 	defer cancelSoon()
-	newest, err := t.keeper.Last(soon)
+	newest, err := t.archiver.Evidence.Last(soon)
 	last = max(last, newest)
 	if last == 0 || err != nil {
 		last = max(last, t.p.cfg.Now().Unix())
 	}
 	var kept evidence.Kept
 	if err == nil {
-		kept, err = t.keeper.Load(within, max(from, last-rebuildFrom))
+		kept, err = t.archiver.Evidence.Load(within, max(from, last-rebuildFrom))
 	}
 	if err != nil {
 		t.log.Warn("kept evidence cannot be read, or not all of it: recorded verdicts stand until fresh evidence moves them", "error", err)

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 )
 
 func TestABucketThatStaysAwayIsAnAlarmThatSaysWhatItCostsAndWhatToDoUntilItIsBack(t *testing.T) {
@@ -16,13 +18,13 @@ func TestABucketThatStaysAwayIsAnAlarmThatSaysWhatItCostsAndWhatToDoUntilItIsBac
 		r.bucket.breaks(true)
 		time.Sleep(45 * time.Second)
 		synctest.Wait()
-		if a := l.Alarms(); len(a) != 0 {
+		if a := l.Alerts(); len(a) != 0 {
 			t.Errorf("after a single failure: %q", a)
 		}
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		a := l.Alarms()
-		if len(a) != 1 || !strings.Contains(a[0], "the bucket has taken nothing for 2m") || !strings.Contains(a[0], "s of evidence wait for it, 0 are given up") || !strings.Contains(a[0], "can be written and has room ("+"cannot keep evidence") {
+		a := l.Alerts()
+		if len(a) != 1 || a[0].Reason != ReasonBucketUnavailable || !strings.HasPrefix(a[0].Details["duration"], "2m") || a[0].Details["dropped"] != "0" || !strings.Contains(a[0].Details["error"], errBroken.Error()) {
 			t.Errorf("alarms are %q", a)
 		}
 		if away := r.metric("fairlead_discovery_bucket_away_seconds"); away < 120 {
@@ -34,7 +36,7 @@ func TestABucketThatStaysAwayIsAnAlarmThatSaysWhatItCostsAndWhatToDoUntilItIsBac
 		r.bucket.breaks(false)
 		time.Sleep(31 * time.Second)
 		synctest.Wait()
-		if a := l.Alarms(); len(a) != 0 || r.metric("fairlead_discovery_bucket_away_seconds") != 0 {
+		if a := l.Alerts(); len(a) != 0 || r.metric("fairlead_discovery_bucket_away_seconds") != 0 {
 			t.Errorf("it is back: %q", a)
 		}
 	})
@@ -53,12 +55,12 @@ func TestABucketThatNeverAnswersDelaysNeitherTheStartNorTheEndOfATermAndIsAnAlar
 		r.expect(l, "i1 eligible serving, i2 eligible serving")
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if a := l.Alarms(); len(a) != 1 || !strings.Contains(a[0], "the bucket has taken nothing for 1m") || !strings.Contains(a[0], "(it does not answer)") {
+		if a := l.Alerts(); len(a) != 1 || a[0].Reason != ReasonBucketUnavailable || a[0].Details["error"] != "no response" {
 			t.Errorf("alarms are %q", a)
 		}
 		ended := time.Now()
 		l.stop()
-		if took := time.Since(ended); took > lastCommit {
+		if took := time.Since(ended); took > history.FinalWriteTimeout {
 			t.Errorf("the term ended after %s", took)
 		}
 	})

@@ -1,6 +1,10 @@
 package engine
 
-import "github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+import (
+	"math"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+)
 
 // fares is how the requests of a service fare, whichever instance they went to.
 // What fails everywhere is held against no instance, and would else be told
@@ -38,11 +42,13 @@ func (t *term) failing(tick evidence.Tick) {
 		}
 	}
 	for name, f := range t.fares {
-		text := ""
 		if f.turn() {
-			text = "most requests fail, and at no instance more than at its siblings, so that none leaves for it: look at what all of them share, or their callers do"
+			t.alerts.raise(name, newAlert(ReasonHighErrorRate,
+				"{percent}% of requests are failing, evenly across instances. Check the latest "+
+					"deployment and shared dependencies.", "percent", math.Round(100*f.failed/f.results)))
+		} else {
+			t.alerts.resolve(name, ReasonHighErrorRate)
 		}
-		t.alarm(name, AlarmFailing, text)
 		if f.results < 1 && !f.alarmed {
 			delete(t.fares, name)
 		}

@@ -41,7 +41,7 @@ func TestAServiceAllOfWhoseInstancesFailTheirCallersIsAnAlarmAndNobodyLeaves(t *
 			t.Errorf("alarms are %q while all is well", got)
 		}
 		seconds(20, "i1", "i2", "i3")
-		if got := l.alarmed(t); got != "failing" {
+		if got := l.alarmed(t); got != "HighErrorRate" {
 			t.Errorf("alarms are %q while everything fails", got)
 		}
 		r.expect(l, "i1 eligible serving, i2 eligible serving, i3 eligible serving")
@@ -49,8 +49,8 @@ func TestAServiceAllOfWhoseInstancesFailTheirCallersIsAnAlarmAndNobodyLeaves(t *
 		if got := l.alarmed(t); got != "" {
 			t.Errorf("alarms are %q afterwards", got)
 		}
-		text := "most requests fail, and at no instance more than at its siblings, so that none leaves for it: look at what all of them share, or their callers do"
-		if d := cmp.Diff([]string{"s alarm " + text, "s alarm over: " + text}, r.events()); d != "" {
+		text := "HighErrorRate"
+		if d := cmp.Diff([]string{"s alarm " + text, "s alarm " + text + " resolved"}, r.events()); d != "" {
 			t.Error(d)
 		}
 		seconds(20, "i1")
@@ -95,8 +95,8 @@ func TestAServiceThatIsGoneIsForgottenAndHasNoAlarm(t *testing.T) {
 		time.Sleep((inventory.LingerTicks + 2*sweepEvery) * time.Second)
 		synctest.Wait()
 		l.peek(func(x *term) {
-			if len(x.known)+len(x.fares)+len(x.alarms) > 0 {
-				t.Errorf("%v is known, of which %v and %v are left", x.known, x.fares, x.alarms)
+			if len(x.known)+len(x.fares)+len(x.alerts.active) > 0 {
+				t.Errorf("%v is known, of which %v and %v are left", x.known, x.fares, x.alerts.active)
 			}
 		})
 	})

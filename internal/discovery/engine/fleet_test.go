@@ -23,6 +23,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
@@ -122,7 +123,7 @@ func (f *fleet) lead() {
 type pipe struct {
 	grpc.ClientStream
 	ctx  context.Context
-	s    *ProberStream
+	s    *scheduler.ProberStream
 	f    *fleet
 	name string
 	rest []*pb.ProbeResponse
@@ -142,9 +143,9 @@ func (p *pipe) Send(m *pb.ProbeRequest) error {
 	case m.GetBeat() != nil:
 		p.s.Beat()
 	case m.GetLooks() != nil:
-		var looks []ProbeLook
+		var looks []scheduler.ProbeLook
 		for _, l := range m.GetLooks().GetLooks() {
-			looks = append(looks, ProbeLook{
+			looks = append(looks, scheduler.ProbeLook{
 				Instance: l.GetInstance(), Result: eligibility.Result(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 				Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 			})

@@ -11,6 +11,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -103,13 +104,13 @@ func (t *term) recordTrips(name string, trips []trip) {
 	if len(trips) == 0 || t.policy(name).Guard.Mode != assemble.HoldForPerson {
 		if t.tripDocs[name] != "" {
 			delete(t.tripDocs, name)
-			t.records.post(erase(key))
+			t.records.Post(erase(key))
 		}
 		return
 	}
 	if doc := string(encode(tripDoc{trips})); doc != t.tripDocs[name] {
 		t.tripDocs[name] = doc
-		t.records.post(store.Write{Key: key, Any: true, Body: []byte(doc)})
+		t.records.Post(store.Write{Key: key, Any: true, Body: []byte(doc)})
 	}
 }
 
@@ -127,18 +128,6 @@ func (t *term) restoreTrips(docs []store.Document) {
 			t.eval.Restore(d.Name, assemble.Guarded{ZoneMark: view.ZoneMark{Group: p.Group, Zone: p.Zone}, Kept: p.Kept, Decision: p.Decision, Covers: p.Covers})
 		}
 	}
-}
-
-// told says in words what a guard does.
-func (s GuardState) told(name string) string {
-	text := fmt.Sprintf("of %s in %s only %d of %d are in rotation by their verdicts", s.Group, cmp.Or(s.Zone, "its small zones"), s.In, s.Counted)
-	switch {
-	case s.Mode == assemble.HoldForPerson && s.Decision == assemble.Undecided:
-		return text + fmt.Sprintf(", and %d stay until a person decides: `fairlead health guard accept %s` withdraws what health keeps out, `fairlead health guard decline %s` keeps it", s.Served, name, name)
-	case s.Decision != assemble.Undecided:
-		return text + fmt.Sprintf(", and %d stay: %s by %s", s.Served, s.Decision, cmp.Or(s.By, "somebody"))
-	}
-	return text
 }
 
 // Guards of a service that have tripped.
@@ -167,7 +156,7 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 	if err != nil {
 		return nil, err
 	}
-	if written, some := t.records.queue(nil); some {
+	if written, some := t.records.Queue(nil); some {
 		ctx, cancel := context.WithTimeout(ctx, decideWait)
 		defer cancel()
 		select { // on disk, or too late
@@ -221,7 +210,7 @@ func (t *term) recordDecision(name string, d GuardDecision) (decided []GuardStat
 	}
 	t.trips[name] = trips
 	t.recordTrips(name, trips)
-	change := Policy{Service: name, At: t.p.cfg.Now().UTC(), By: d.By, What: "guard", Changes: changes}
-	t.records.post(store.Write{Key: store.Key{Kind: KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
+	change := history.Policy{Service: name, At: t.p.cfg.Now().UTC(), By: d.By, What: "guard", Changes: changes}
+	t.records.Post(store.Write{Key: store.Key{Kind: history.KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
 	return decided, nil
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -36,8 +37,8 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		if in(first) != 3 {
 			t.Errorf("%d are served, want the 3 that were before", in(first))
 		}
-		alarms := first.ServiceAlarms("s")
-		if len(alarms) != 1 || alarms[0].Kind != AlarmGuard || !strings.Contains(alarms[0].Text, "until a person decides: `fairlead health guard accept s`") {
+		alarms := first.ServiceAlerts("s")
+		if len(alarms) != 1 || alarms[0].Reason != ReasonGuardTripped || !strings.Contains(alarms[0].Message, "`fairlead health guard accept s`") {
 			t.Errorf("alarms are %+v", alarms)
 		}
 		first.stop()
@@ -70,8 +71,8 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindGuard})
-		if err != nil || len(docs) != 0 || len(third.ServiceAlarms("s")) != 0 || in(third) != 4 {
-			t.Errorf("after the trip: %v %v, alarms %v, %d served", docs, err, third.ServiceAlarms("s"), in(third))
+		if err != nil || len(docs) != 0 || len(third.ServiceAlerts("s")) != 0 || in(third) != 4 {
+			t.Errorf("after the trip: %v %v, alarms %v, %d served", docs, err, third.ServiceAlerts("s"), in(third))
 		}
 	})
 }
@@ -91,11 +92,11 @@ func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)
 		}
-		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindPolicy})
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicy})
 		if err != nil || len(docs) != 1 {
 			t.Fatalf("%d changes, %v", len(docs), err)
 		}
-		var c Policy
+		var c history.Policy
 		if err := json.Unmarshal(docs[0].Body, &c); err != nil || c.What != "guard" || c.By != "ann" || strings.Join(c.Changes, "") != "s-00001 in z undecided → declined" {
 			t.Errorf("the change is %+v, %v", c, err)
 		}

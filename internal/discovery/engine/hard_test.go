@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // watcher is a prober that says what the test has it say.
 type watcher struct {
-	s       *ProberStream
+	s       *scheduler.ProberStream
 	targets map[string]uint32 // :: instance → handle
 	number  uint64
 }
@@ -31,13 +32,13 @@ func (w *watcher) says(all eligibility.Result, but map[string]eligibility.Result
 	for _, x := range w.s.News().Targets {
 		w.targets[x.ID] = x.Handle
 	}
-	var looks []ProbeLook
+	var looks []scheduler.ProbeLook
 	for id, h := range w.targets {
 		result, is := but[id]
 		if !is {
 			result = all
 		}
-		looks = append(looks, ProbeLook{Instance: h, Result: result})
+		looks = append(looks, scheduler.ProbeLook{Instance: h, Result: result})
 	}
 	w.number++
 	w.s.Take(w.number, looks)
@@ -46,7 +47,7 @@ func (w *watcher) says(all eligibility.Result, but map[string]eligibility.Result
 // refused tells one look.
 func (w *watcher) refused(id string) {
 	w.number++
-	w.s.Take(w.number, []ProbeLook{{Instance: w.targets[id], Result: eligibility.Refused}})
+	w.s.Take(w.number, []scheduler.ProbeLook{{Instance: w.targets[id], Result: eligibility.Refused}})
 }
 
 func TestAClosedPortLeavesTheViewWithinTheWindowOfTheSecondRefusalAndAfterItsRecord(t *testing.T) {

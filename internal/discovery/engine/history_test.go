@@ -11,13 +11,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func always([]Record) bool { return true }
+func always([]history.Record) bool { return true }
 
 // replaced has i2 replaced n times: each comes and goes.
 func (r *rig) replaced(n int) {
@@ -30,9 +31,9 @@ func (r *rig) replaced(n int) {
 }
 
 // whole is the history in the store and in the archive, each record once.
-func (r *rig) whole() []Record {
+func (r *rig) whole() []history.Record {
 	r.t.Helper()
-	all, err := NewArchive(r.bucket).Transitions(context.Background(), "s", r.history(), always)
+	all, err := history.NewArchive(r.bucket).Transitions(context.Background(), "s", r.history(), always)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -46,18 +47,18 @@ func TestHistoryIsBoundedAndErasedFromTheStoreOnlyAfterItIsSealed(t *testing.T) 
 		defer l.stop()
 		time.Sleep(2 * time.Second)
 		r.bucket.breaks(true)
-		r.replaced(KeptTransitions/2 + 30)
+		r.replaced(history.KeptTransitions/2 + 30)
 		kept := len(r.history())
-		if kept < KeptTransitions+slackTransitions {
+		if kept < history.KeptTransitions+history.SlackTransitions {
 			t.Fatalf("%d transitions are in the store while the bucket is out of reach", kept)
 		}
-		if got := l.current().records.inStore(); got != kept {
+		if got := l.current().records.Stored(); got != kept {
 			t.Errorf("%d are said to be in the store, %d are", got, kept)
 		}
 		r.bucket.breaks(false)
 		r.replaced(10)
 		h := r.history()
-		if len(h) > KeptTransitions+slackTransitions || len(h) < KeptTransitions {
+		if len(h) > history.KeptTransitions+history.SlackTransitions || len(h) < history.KeptTransitions {
 			t.Errorf("%d transitions are in the store after they could be sealed", len(h))
 		}
 		if h[0].Instance != "i1" {
@@ -66,12 +67,12 @@ func TestHistoryIsBoundedAndErasedFromTheStoreOnlyAfterItIsSealed(t *testing.T) 
 		if n := len(r.whole()); n < kept+20 {
 			t.Errorf("%d transitions are left of %d and 20 more", n, kept)
 		}
-		parts, err := r.bucket.List(context.Background(), archivePrefix)
+		parts, err := r.bucket.List(context.Background(), history.ArchivePrefix)
 		if err != nil || len(parts) == 0 {
 			t.Fatalf("parts: %v %v", parts, err)
 		}
 		for _, p := range parts {
-			if until, retained := bucket.RetainedUntil(p.Name); !retained || until.Before(time.Now().AddDate(retention, 0, 0)) {
+			if until, retained := bucket.RetainedUntil(p.Name); !retained || until.Before(time.Now().AddDate(history.RetentionYears, 0, 0)) {
 				t.Errorf("%s is not retained for five years", p.Name)
 			}
 		}
@@ -86,19 +87,19 @@ func TestHistoryThatWasSealedAndNotYetErasedIsReadOnce(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		r.replaced(5)
 		all := r.history()
-		var docs []Sealed
+		var docs []history.Sealed
 		for _, x := range all {
-			docs = append(docs, Sealed{Kind: KindTransition, Name: x.key().Name, At: x.At, Body: x.write().Body})
+			docs = append(docs, history.Sealed{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: encode(x)})
 		}
 		for range 2 { // and so is a part that was sealed again
-			if err := NewArchive(r.bucket).Seal(context.Background(), "s", docs, time.Now()); err != nil {
+			if err := history.NewArchive(r.bucket).Seal(context.Background(), "s", docs, time.Now()); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if d := cmp.Diff(all, r.whole()); d != "" {
 			t.Error(d)
 		}
-		if parts, _ := r.bucket.List(context.Background(), archivePrefix); len(parts) != 1 {
+		if parts, _ := r.bucket.List(context.Background(), history.ArchivePrefix); len(parts) != 1 {
 			t.Errorf("the same records are in %d parts", len(parts))
 		}
 	})
@@ -110,7 +111,7 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 		r.hosts.run(2)
 		l := r.begin()
 		defer l.stop()
-		r.putPolicy(Policy{Service: "s", At: time.Now(), What: "contract"})
+		r.putPolicy(history.Policy{Service: "s", At: time.Now(), What: "contract"})
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() { r.hosts.all = nil })
 		time.Sleep(15 * time.Second)
@@ -119,7 +120,7 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 		l.lead.mu.Lock()
 		l.lead.deleted = true
 		l.lead.mu.Unlock()
-		time.Sleep(3 * collectEvery * sealEvery)
+		time.Sleep(3 * history.CollectEvery * history.SealEvery)
 		synctest.Wait()
 		if n := len(r.history()); n != 0 {
 			t.Errorf("%d transitions are left in the store", n)
@@ -128,9 +129,9 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 			t.Errorf("the sealed history differs:\n%s", d)
 		}
 		policies := 0
-		err := NewArchive(r.bucket).Read(context.Background(), "s", func(docs []Sealed) bool {
+		err := history.NewArchive(r.bucket).Read(context.Background(), "s", func(docs []history.Sealed) bool {
 			for _, d := range docs {
-				if d.Kind == KindPolicy {
+				if d.Kind == history.KindPolicy {
 					policies++
 				}
 			}
@@ -142,40 +143,21 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 	})
 }
 
-func (r *rig) putPolicy(p Policy) {
+func (r *rig) putPolicy(p history.Policy) {
 	r.t.Helper()
 	body, err := json.Marshal(p)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s.1"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: history.KindPolicy, Name: "s.1"}, Any: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "policy", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
-	r := newRecords(nil, nil, func(id string) bool { return id == "lives" })
-	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", sealWith + 100: "gone"} {
-		r.note(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
-	}
-	names := func(now int64) (out []int64) {
-		for _, e := range r.beyond("s", now) {
-			out = append(out, e.tick)
-		}
-		return out
-	}
-	if got := names(sealAfter + 20); got != nil {
-		t.Errorf("before it is old %v is sealed", got)
-	}
-	if d := cmp.Diff([]int64{20, 30}, names(sealAfter+21)); d != "" { // and neither the last of one that lives, nor what is young
-		t.Error(d)
-	}
-}
-
 func (r *rig) rows() (rows []registry.Instance, versions map[string]uint64) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindInstance})
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindInstance})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -201,12 +183,12 @@ func TestRowsAreWrittenWhenTheyChangeAndWithTheTransitionsOfTheSecond(t *testing
 		if len(rows) != 2 || !rows[0].EverReady || rows[0].Handle == rows[1].Handle {
 			t.Fatalf("the rows are %+v", rows)
 		}
-		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindTransition})
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, d := range docs {
-			var x Record
+			var x history.Record
 			if err := json.Unmarshal(d.Body, &x); err != nil {
 				t.Fatal(err)
 			}
@@ -279,7 +261,7 @@ func TestAHandleIsNeverUsedAgainThoughAllTracesOfItAreGone(t *testing.T) {
 		var top uint32
 		first.peek(func(x *term) { top = x.reg.Next() })
 		first.stop()
-		r.eraseAll(KindTransition, KindInstance)
+		r.eraseAll(history.KindTransition, history.KindInstance)
 		r.bucket.mu.Lock()
 		clear(r.bucket.held)
 		r.bucket.mu.Unlock()
@@ -317,9 +299,9 @@ func TestABucketThatHangsWhileAServiceIsBuriedDelaysNoVerdict(t *testing.T) {
 			return n
 		}
 		before := sealed()
-		time.Sleep(3 * collectEvery * sealEvery)
-		if n := sealed() - before; n != 3*collectEvery*uint64(sealEvery/time.Second) {
-			t.Errorf("%d seconds were taken in, of %s", n, 3*collectEvery*sealEvery)
+		time.Sleep(3 * history.CollectEvery * history.SealEvery)
+		if n := sealed() - before; n != 3*history.CollectEvery*uint64(history.SealEvery/time.Second) {
+			t.Errorf("%d seconds were taken in, of %s", n, 3*history.CollectEvery*history.SealEvery)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -13,9 +14,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
@@ -57,7 +60,7 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 
 func TestAssignment_EqualsRebuildAcrossProberCapacity(t *testing.T) {
 	inRegion(t, func(r *rig) {
-		c := newChurn(r, 1, mostTargets-1)
+		c := newChurn(r, 1, scheduler.MaxTargets-1)
 		defer c.leader.stop()
 		c.connect("p")
 		c.run(1)
@@ -77,14 +80,15 @@ type churn struct {
 	t       *testing.T
 	leader  *leading
 	hosts   *zones
-	probers map[*ProberStream]map[uint32]ProbeTarget // the targets that each has received
+	probers map[*scheduler.ProberStream]map[uint32]scheduler.ProbeTarget // the targets that each has received
+	names   map[*scheduler.ProberStream]string
 	created int
 }
 
 func newChurn(r *rig, hosts, instances int) *churn {
 	c := &churn{
-		t: r.t, hosts: &zones{changed: make(chan struct{})},
-		probers: map[*ProberStream]map[uint32]ProbeTarget{},
+		t: r.t, names: map[*scheduler.ProberStream]string{}, hosts: &zones{changed: make(chan struct{})},
+		probers: map[*scheduler.ProberStream]map[uint32]scheduler.ProbeTarget{},
 	}
 	for i := range hosts {
 		h := workload.HostState{Connected: true, Reported: true}
@@ -113,7 +117,8 @@ func (c *churn) connect(name string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.probers[s] = map[uint32]ProbeTarget{}
+	c.names[s] = name
+	c.probers[s] = map[uint32]scheduler.ProbeTarget{}
 }
 
 func (c *churn) change(random *rand.Rand) {
@@ -179,36 +184,41 @@ func (c *churn) checkHostCache() {
 }
 
 func (c *churn) checkAssignment() {
-	var lookers []looker
-	var spots []spot
+	var lookers []scheduler.Node
+	var spots []scheduler.Node
 	rows := slices.DeleteFunc(c.rows(), func(x registry.Instance) bool { return x.Terminating })
 	for _, x := range rows {
-		spots = append(spots, spot{x.ID, x.Zone})
+		spots = append(spots, scheduler.Node{ID: x.ID, Zone: x.Zone})
 	}
 	c.leader.peek(func(t *term) {
 		for s := range c.probers {
-			lookers = append(lookers, looker{s.m.Name, s.m.Zone})
+			lookers = append(lookers, scheduler.Node{ID: c.names[s], Zone: "z0"})
 		}
-		picks := assign(lookers, spots, mostTargets)
-		if !maps.EqualFunc(picks, t.probing.picks, pick.same) || t.probing.unlooked != len(spots)-len(picks) {
-			c.t.Fatalf("assigned %v with %d left over, want %v", t.probing.picks, t.probing.unlooked, picks)
+		picks := scheduler.Assign(lookers, spots, scheduler.MaxTargets)
+		if _, n := t.probes.Probers(); n != len(spots)-len(picks) || t.probes.Probed() != len(picks) {
+			c.t.Fatalf("assigned %d with %d left over, want %v", t.probes.Probed(), n, picks)
 		}
 		for s, received := range c.probers {
+			var stored scheduler.ProberRecord
+			d, err := c.leader.cfg.Store.Get(c.t.Context(), store.Key{Kind: scheduler.KindProber, Name: c.names[s]})
+			if err != nil || json.Unmarshal(d.Body, &stored) != nil {
+				c.t.Fatalf("cannot read the prober's record: %v", err)
+			}
 			var ids []string
-			want := map[uint32]ProbeTarget{}
+			want := map[uint32]scheduler.ProbeTarget{}
 			for _, row := range rows {
-				if probers := picks[row.ID].probers; slices.Contains(probers, s.m.Name) {
-					x := t.probing.targets[row.ID]
+				if probers := picks[row.ID].Probers; slices.Contains(probers, c.names[s]) {
+					x := t.probes.Target(row.ID)
 					ids = append(ids, row.ID)
-					want[row.Handle] = ProbeTarget{
+					want[row.Handle] = scheduler.ProbeTarget{
 						Handle: row.Handle, ID: row.ID, Address: row.Address,
-						Check: x.check, Interval: x.interval, Alone: len(probers) == 1,
+						Check: x.Check, Interval: x.Interval, Alone: len(probers) == 1,
 					}
 				}
 			}
-			if !slices.Equal(ids, s.m.Targets) || !maps.Equal(want, received) {
+			if !slices.Equal(ids, stored.Targets) || !maps.Equal(want, received) {
 				c.t.Fatalf("prober %s (-rebuilt +incremental):\n%s%s",
-					s.m.Name, cmp.Diff(ids, s.m.Targets), cmp.Diff(want, received))
+					c.names[s], cmp.Diff(ids, stored.Targets), cmp.Diff(want, received))
 			}
 		}
 	})

@@ -1,14 +1,14 @@
 package engine
 
 import (
-	"context"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // newInventory connects the sources to the term.
@@ -16,10 +16,8 @@ func (t *term) newInventory(sources []source.Source, handles map[string]uint32) 
 	return inventory.New(inventory.Config{
 		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
 		Deployments: t.lead, Log: t.log, Contract: t.inForce, Wake: t.hurry,
-		Route: func(name string) routetable.Route { return t.routed[name] },
-		Persist: func(ctx context.Context, x registry.Instance) error {
-			return t.lead.Commit(ctx, []store.Write{rowWrite{row: lasting(x)}.write(x.ID)})
-		},
+		Route:    func(name string) routetable.Route { return t.routed[name] },
+		Persist:  t.records.Persist,
 		OnChange: t.enter, OnRemove: t.remove, OnUnready: t.detection.sample,
 	}, handles)
 }
@@ -31,14 +29,14 @@ func (t *term) enter(x registry.Instance) {
 	}
 	t.eval.Enter(x, nil)
 	t.know(x)
-	t.records.stage(x)
+	t.records.Stage(x)
 }
 
 func (t *term) remove(x registry.Instance) {
-	t.records.unstage(x.ID)
+	t.records.Unstage(x.ID)
 	t.eval.Leave(x.Handle)
 	t.ingest.Forget(x.Handle)
-	t.unfollow(x.ID)
+	t.probes.Remove(x.ID)
 }
 
 func (t *term) knowAll(name string) {
@@ -49,13 +47,13 @@ func (t *term) knowAll(name string) {
 }
 
 // takeEnded evaluates the instances that have exited since the last tick.
-func (t *term) takeEnded() (out []Record) {
+func (t *term) takeEnded() (out []history.Record) {
 	at := t.p.cfg.Now().UTC()
 	for _, row := range t.inventory.Exited() {
 		if x, evaluated := t.eval.End(row); evaluated {
 			row, _ = t.reg.Put(row)
 			t.know(row)
-			t.records.stage(row)
+			t.records.Stage(row)
 			out = append(out, t.record(x, at)...)
 		}
 	}
@@ -90,10 +88,16 @@ func (p *Plane) compareSources(useCache bool) ([]inventory.SourceState, []invent
 	return states, differences, true
 }
 
-// living says whether the instance is known.
-func (t *term) living(instance string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	_, known := t.reg.Get(instance)
-	return known
+// know has a row known by those who look, and by those who take looks in.
+func (t *term) know(x registry.Instance) {
+	t.probes.Track(x, t.inForce(x.Service))
+	t.meet(x)
+}
+
+func (t *term) meet(x registry.Instance) {
+	c := t.inForce(x.Service)
+	in := evidence.Instance{Handle: x.Handle, ID: x.ID, Service: x.Service, Profile: c.Profile}
+	target := t.probes.Target(x.ID)
+	in.Probers, in.Before = target.Probers, target.Previous
+	t.ingest.Know(in)
 }

@@ -159,7 +159,7 @@ func TestADeregisteredInstanceLeavesByPlan(t *testing.T) {
 		if got := l.of("m"); got != "eligible serving" {
 			t.Errorf("it is still there: %s", got)
 		}
-		if a := l.ServiceAlarms("m"); len(a) != 0 {
+		if a := l.ServiceAlerts("m"); len(a) != 0 {
 			t.Errorf("alarms are %+v", a)
 		}
 	})

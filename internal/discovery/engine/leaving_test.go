@@ -36,8 +36,8 @@ func TestAnInstanceThatIsToStopLeavesTheViewsBeforeItsHostIsTold(t *testing.T) {
 		if may := l.MayPick("s", []string{"i1"}); !may.Nobody() {
 			t.Errorf("once callers have acknowledged it: %s", may.Text())
 		}
-		if l.ServiceAlarms("s") != nil {
-			t.Errorf("a planned stop is an alarm: %v", l.ServiceAlarms("s"))
+		if l.ServiceAlerts("s") != nil {
+			t.Errorf("a planned stop is an alarm: %v", l.ServiceAlerts("s"))
 		}
 		time.Sleep(100 * time.Second) // its host is never told
 		synctest.Wait()

@@ -72,9 +72,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for reason, n := range t.ingest.Discarded() {
 		counter(c.discarded, n, string(reason))
 	}
-	late, lost := t.records.counts()
+	late, lost := t.records.Counts()
 	counter(c.sealed, sealed)
-	counter(c.dropped, t.keeper.Dropped())
+	counter(c.dropped, t.archiver.Evidence.Dropped())
 	counter(c.late, late)
 	counter(c.lost, lost)
 	counter(c.sheds, sheds)

@@ -1,10 +1,13 @@
 package engine
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+)
 
 // What is weighed on the wire.
 const (
-	probeBytes   = "probes"   // looks at instances
 	outcomeBytes = "outcomes" // reports of what became of calls
 	callBytes    = "calls"    // the calls that were reported: what probes are held against
 )
@@ -45,19 +48,20 @@ func (c *proberCollector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(v), labels...)
 	}
 	bytes := t.ingest.Bytes()
-	for _, class := range []string{probeBytes, outcomeBytes, callBytes} {
+	for _, class := range []string{scheduler.WireClass, outcomeBytes, callBytes} {
 		ch <- prometheus.MustNewConstMetric(c.wire, prometheus.CounterValue, float64(bytes[class]), class)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	type kind struct{ zone, state string }
 	count := map[kind]int{} // :: kind → probers
-	for _, m := range t.probing.members {
+	probers, unassigned := t.probes.Probers()
+	for _, m := range probers {
 		state := "heard"
 		switch {
-		case m.gone:
+		case m.Gone:
 			state = "silent"
-		case !m.suspect.IsZero():
+		case !m.Suspect.IsZero():
 			state = "suspect"
 		}
 		count[kind{m.Zone, state}]++
@@ -65,12 +69,6 @@ func (c *proberCollector) Collect(ch chan<- prometheus.Metric) {
 	for k, n := range count {
 		gauge(c.probers, n, k.zone, k.state)
 	}
-	looked := 0
-	for _, x := range t.probing.targets {
-		if !x.over && len(x.probers) > 0 {
-			looked++
-		}
-	}
-	gauge(c.targets, looked)
-	gauge(c.unlooked, t.probing.unlooked)
+	gauge(c.targets, t.probes.Probed())
+	gauge(c.unlooked, unassigned)
 }

@@ -55,15 +55,16 @@ func (c *runtimeCollector) Collect(ch chan<- prometheus.Metric) {
 		}
 		gauge(c.differences, float64(count[authority{string(s.Source), s.Name}]), string(s.Source), s.Name)
 	}
-	gauge(c.unsealed, float64(t.records.inStore()))
-	gauge(c.unkept, float64(t.keeper.Pending()))
+	gauge(c.unsealed, float64(t.records.Stored()))
+	gauge(c.unkept, float64(t.archiver.Evidence.Pending()))
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	gauge(c.away, t.away.since().Seconds())
+	outage, _ := t.archiver.Outage()
+	gauge(c.away, outage.Seconds())
 	for name := range t.known {
 		changes, quarantined := t.eval.Flapping(name)
-		for kind := range t.alarms[name] {
-			gauge(c.alarms, 1, name, kind)
+		for _, a := range t.alerts.of(name) {
+			gauge(c.alarms, 1, name, string(a.Reason))
 		}
 		gauge(c.changes, float64(changes), name)
 		gauge(c.quarantined, float64(quarantined), name)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -148,7 +149,7 @@ func New(cfg Config) *Plane {
 	if cfg.Views == nil {
 		cfg.Views = nobody{}
 	}
-	cfg.Bucket = boundedBucket(cfg.Bucket)
+	cfg.Bucket = history.BoundedBucket(cfg.Bucket)
 	p := &Plane{cfg: cfg, log: cfg.Logger, changed: make(chan struct{})}
 	if cfg.Metrics != nil {
 		p.detected = newDetection(cfg.Metrics)
@@ -173,11 +174,11 @@ func (p *Plane) Run(ctx context.Context, leadership Term, deployments Deployment
 	p.set(t)
 	defer p.set(nil)
 	defer t.tasks.Wait()
-	t.tasks.Go(func() { t.records.run(ctx) })
-	t.tasks.Go(func() { t.keep(ctx) })
-	t.tasks.Go(func() { t.assigning(ctx) })
-	defer t.endProbers()
-	t.tasks.Go(func() { t.outbox(ctx) })
+	t.tasks.Go(func() { t.records.Run(ctx) })
+	t.tasks.Go(func() { t.archiver.RunEvidence(ctx, t.flush) })
+	t.tasks.Go(func() { t.probes.Run(ctx) })
+	defer t.probes.Close()
+	t.tasks.Go(func() { t.archiver.RunRecords(ctx) })
 	defer p.cfg.Views.End()
 	t.run(ctx)
 }
@@ -276,7 +277,7 @@ func (p *Plane) Standings(name string) ([]Standing, bool) {
 	t.mu.Unlock()
 	out := make([]Standing, len(all))
 	for i, s := range all {
-		out[i] = Standing{Standing: s, At: t.records.at(name, s.ID), Said: said[s.ID], Findings: findings, Declared: declared}
+		out[i] = Standing{Standing: s, At: t.records.ChangedAt(name, s.ID), Said: said[s.ID], Findings: findings, Declared: declared}
 		out[i].Stats = t.ingest.RecentStats(s.Handle)
 		if published == nil {
 			continue
@@ -324,4 +325,16 @@ func (p *Plane) View(name string) *view.Service {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.eval.View(name)
+}
+
+// locked calls f with the current term locked. It returns false if there is no term.
+func (p *Plane) locked(f func(*term)) bool {
+	t := p.current()
+	if t == nil {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f(t)
+	return true
 }

@@ -3,6 +3,7 @@ package engine
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -62,9 +65,9 @@ func TestEveryProberCutOffFromControlWithdrawsNobodyAndTheAlarmNamesThem(t *test
 		if now, again := f.recorded(); cmp.Diff(assigned, now) != "" || again != version {
 			t.Errorf("nobody is heard, and the assignment of version %d became that of %d:\n%s", version, again, cmp.Diff(assigned, now))
 		}
-		want := "observation is lost: none of the probers [p-a1 p-a2 p-b1 p-b2 p-c1 p-c2] is heard; 15 of 15 instances are unknown"
-		if d := cmp.Diff([]string{want}, f.leader.Alarms()); d != "" {
-			t.Error(d)
+		want := map[string]string{"probers": "p-a1, p-a2, p-b1, p-b2, p-c1, p-c2", "unknown": "15", "total": "15"}
+		if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != ReasonAllProbersUnreachable || !maps.Equal(a[0].Details, want) {
+			t.Errorf("alerts = %v", a)
 		}
 		if !f.log.has(`probers="[p-a1 p-a2 p-b1 p-b2 p-c1 p-c2]"`) {
 			t.Error("the log does not name them")
@@ -73,8 +76,8 @@ func TestEveryProberCutOffFromControlWithdrawsNobodyAndTheAlarmNamesThem(t *test
 			f.net.mute(name, false)
 		}
 		f.after(20 * time.Second)
-		if c := f.counts(); c[view.Eligible] != 15 || len(f.leader.Alarms()) != 0 {
-			t.Errorf("when they are back the verdicts are %v, the alarms %v", c, f.leader.Alarms())
+		if c := f.counts(); c[view.Eligible] != 15 || len(f.leader.Alerts()) != 0 {
+			t.Errorf("when they are back the verdicts are %v, the alarms %v", c, f.leader.Alerts())
 		}
 	})
 }
@@ -91,8 +94,8 @@ func TestEveryProberThatTimesOutOnEverythingIsSuspectAndNobodyLeaves(t *testing.
 			t.Errorf("6 probers are cut off from their targets, and suspect are %v", got)
 		}
 		for name := range f.eyes {
-			if !slices.ContainsFunc(f.leader.Alarms(), func(a string) bool { return strings.Contains(a, name) }) {
-				t.Errorf("no alarm names %s: %q", name, f.leader.Alarms())
+			if !slices.ContainsFunc(f.leader.Alerts(), func(a alert.Alert) bool { return strings.Contains(a.Details["prober"]+a.Details["probers"], name) }) {
+				t.Errorf("no alarm names %s: %q", name, f.leader.Alerts())
 			}
 		}
 		f.after(2 * time.Minute)
@@ -136,7 +139,7 @@ func TestAProberBehindAFirewallThatRefusesEverythingIsSuspectAndNobodyLeaves(t *
 				if c := f.counts(); c[view.Eligible] != 18 {
 					t.Errorf("the verdicts are %v", c)
 				}
-				if a := f.leader.Alarms(); len(a) != 1 || !strings.Contains(a[0], "prober p-b1 of zone b is suspect: 6 of the 6 targets") {
+				if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != ReasonProberSuspect || a[0].Details["prober"] != "p-b1" || !strings.HasPrefix(a[0].Details["cause"], "6 of") {
 					t.Errorf("the alarms are %q", a)
 				}
 				f.net.way("p-b1", "")
@@ -229,10 +232,10 @@ func TestAProbersLookAtWhatIsNotItsOwnIsDiscardedAndCounted(t *testing.T) {
 		f.after(2 * time.Second)
 		victim := f.standing("a1")
 		for number := range uint64(20) {
-			if !s.Take(number+1, []ProbeLook{{Instance: victim.Handle, Result: eligibility.Refused}}) {
+			if !s.Take(number+1, []scheduler.ProbeLook{{Instance: victim.Handle, Result: eligibility.Refused}}) {
 				t.Fatal("the stream has ended")
 			}
-			s.Take(number+1, []ProbeLook{{Instance: victim.Handle, Result: eligibility.Refused}}) // again
+			s.Take(number+1, []scheduler.ProbeLook{{Instance: victim.Handle, Result: eligibility.Refused}}) // again
 			f.after(time.Second)
 		}
 		got := f.leader.current().ingest.Discarded()
@@ -303,8 +306,8 @@ func TestAClosedPortIsOutWithinTenSecondsWhereCallersSufficeAndProbersOnlyConfir
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		f.calls(r, &number, 20, 60, nil)
 		for i := range 12 {
-			if x := f.target(instanceOf("a", i).ID); x.interval != confirming*time.Second {
-				t.Errorf("callers suffice at %s, and it is looked at each %s", x.id, x.interval)
+			if x := f.target(instanceOf("a", i).ID); x.Interval != scheduler.RelaxedSeconds*time.Second {
+				t.Errorf("callers suffice at %s, and it is looked at each %s", instanceOf("a", i).ID, x.Interval)
 			}
 		}
 		for i := range 4 {
@@ -417,7 +420,7 @@ func TestWithoutAnyProberTheHostsWordSuffices(t *testing.T) {
 			t.Errorf("the verdicts are %v", c)
 		}
 		f.kill("p-a1")
-		f.after(forgetAfter + time.Minute)
+		f.after(scheduler.ForgetAfter + time.Minute)
 		if got := f.standing("c1").Account.Classes[0]; got != "probes: there is no prober" {
 			t.Errorf("it was away for an hour, and it is said %q", got)
 		}
@@ -428,13 +431,13 @@ func TestWithoutAnyProberTheHostsWordSuffices(t *testing.T) {
 // recorded are the probers' records: :: prober → instances.
 func (f *fleet) recorded() (targets map[string]string, version uint64) {
 	f.t.Helper()
-	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: KindProber})
+	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: scheduler.KindProber})
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	targets = map[string]string{}
 	for _, d := range docs {
-		var r ProberRecord
+		var r scheduler.ProberRecord
 		if err := json.Unmarshal(d.Body, &r); err != nil {
 			f.t.Fatal(err)
 		}
@@ -449,7 +452,7 @@ func TestAProberThatIsGoneIsReplacedAndItsSilenceIsItsOwn(t *testing.T) {
 		f.after(20 * time.Second)
 		before, version := f.recorded()
 		f.net.mute("p-a2", true)
-		f.after(goneAfter + 3*time.Second)
+		f.after(scheduler.UnreachableAfter + 3*time.Second)
 		after, next := f.recorded()
 		if before["p-a2"] == "" || after["p-a2"] != "" || next <= version {
 			t.Errorf("it looked at %q, and is recorded with %q; the version went from %d to %d", before["p-a2"], after["p-a2"], version, next)
@@ -457,7 +460,7 @@ func TestAProberThatIsGoneIsReplacedAndItsSilenceIsItsOwn(t *testing.T) {
 		if after["p-a1"] != "a1 a2 a3 a4 a5 a6" || after["p-a3"] != after["p-a1"] {
 			t.Errorf("the other two look at %v", after)
 		}
-		if a := f.leader.Alarms(); len(a) != 1 || !strings.Contains(a[0], "prober p-a2 of zone a has been silent for ") {
+		if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != ReasonProberUnreachable || a[0].Details["prober"] != "p-a2" {
 			t.Errorf("the alarms are %q", a)
 		}
 		f.after(time.Minute)
@@ -484,7 +487,7 @@ func TestANewLeaderGoesOnWithTheAssignmentThatIsRecorded(t *testing.T) {
 			f.net.mute(name, true)
 		}
 		f.lead()
-		f.after(comeBack - 3*time.Second)
+		f.after(scheduler.ReconnectGrace - 3*time.Second)
 		for name := range f.eyes {
 			f.net.mute(name, false)
 		}
@@ -520,8 +523,8 @@ func TestUntilTheStoreAnswersTheAssignmentBeforeStands(t *testing.T) {
 		f.look("p-a3", "a")
 		f.after(20 * time.Second)
 		for i := range 6 {
-			if x := f.target(instanceOf("a", i).ID); !slices.Equal(x.probers, []uint32{1, 2}) {
-				t.Fatalf("what is not recorded is in force: %v", x.probers)
+			if x := f.target(instanceOf("a", i).ID); !slices.Equal(x.Probers, []uint32{1, 2}) {
+				t.Fatalf("what is not recorded is in force: %v", x.Probers)
 			}
 		}
 		letGo()
@@ -539,8 +542,8 @@ func TestThePrecedingAssignmentIsAcceptedForAnIntervalAndNoLonger(t *testing.T) 
 		handle := f.standing("a1").Handle
 		in := f.leader.current().ingest
 		// Better placed probers come until the first looks at a1 no more.
-		first := f.target("a1").probers[0]
-		for i := 0; slices.Contains(f.target("a1").probers, first); i++ {
+		first := f.target("a1").Probers[0]
+		for i := 0; slices.Contains(f.target("a1").Probers, first); i++ {
 			f.look(fmt.Sprintf("p-x%d", i), "a")
 			f.after(time.Second)
 		}
@@ -548,7 +551,7 @@ func TestThePrecedingAssignmentIsAcceptedForAnIntervalAndNoLonger(t *testing.T) 
 		if n := in.Discarded()[evidence.NotAssigned]; n != 0 {
 			t.Errorf("a look of the preceding assignment was discarded")
 		}
-		f.after((preceding + 2) * time.Second)
+		f.after((scheduler.HandoverTicks + 2) * time.Second)
 		in.Probes(first, []evidence.Look{{Instance: handle}})
 		if n := in.Discarded()[evidence.NotAssigned]; n != 1 {
 			t.Errorf("an interval later it is not: %d discarded", n)
@@ -562,8 +565,8 @@ func TestARefusalHasTheOtherProberLookAtOnce(t *testing.T) {
 		for i := range 5 {
 			x := instanceOf("a", i)
 			refused := func() (n int) {
-				for _, s := range f.target(x.ID).seen {
-					if s.result == eligibility.Refused {
+				for _, s := range f.target(x.ID).Results {
+					if s.Result == eligibility.Refused {
 						n++
 					}
 				}
@@ -583,11 +586,11 @@ func TestARefusalHasTheOtherProberLookAtOnce(t *testing.T) {
 
 func TestTheIntervalIsShortUntilTheFirstVerdictAndLongWhereCallersSuffice(t *testing.T) {
 	inFleet(t, []string{"a"}, 1, 1, func(f *fleet) {
-		interval := func() time.Duration { return f.target("a1").interval }
+		interval := func() time.Duration { return f.target("a1").Interval }
 		for interval() == 0 {
 			f.after(10 * time.Millisecond)
 		}
-		if interval() != quick {
+		if interval() != scheduler.StartupInterval {
 			t.Errorf("before its first verdict it is looked at each %s", interval())
 		}
 		f.after(20 * time.Second)
@@ -601,7 +604,7 @@ func TestTheIntervalIsShortUntilTheFirstVerdictAndLongWhereCallersSuffice(t *tes
 		}
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		f.calls(r, &number, 20, 30, nil)
-		if interval() != confirming*time.Second {
+		if interval() != scheduler.RelaxedSeconds*time.Second {
 			t.Errorf("with many calls it is looked at each %s", interval())
 		}
 		f.dialsOf("p-a1")
@@ -613,20 +616,12 @@ func TestTheIntervalIsShortUntilTheFirstVerdictAndLongWhereCallersSuffice(t *tes
 }
 
 // target as the plane has it now; zero where it has none.
-func (f *fleet) target(id string) target {
-	t := f.leader.current()
-	if t == nil {
-		return target{}
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	x := t.probing.targets[id]
-	if x == nil {
-		return target{}
-	}
-	out := *x
-	out.probers, out.before, out.seen = slices.Clone(x.probers), slices.Clone(x.before), slices.Clone(x.seen)
-	return out
+func (f *fleet) target(id string) (x scheduler.Target) {
+	f.leader.locked(func(t *term) {
+		x = t.probes.Target(id)
+		x.Results = slices.Clone(x.Results)
+	})
+	return x
 }
 
 // dialsOf a prober since it was asked last.
@@ -670,7 +665,7 @@ func TestProbesTakeLessThanHalfAPercentOfBytesWhereCallersSuffice(t *testing.T) 
 		before := f.leader.current().ingest.Bytes()
 		busy(200)
 		after := f.leader.current().ingest.Bytes()
-		probes, calls := after[probeBytes]-before[probeBytes], after[callBytes]-before[callBytes]
+		probes, calls := after[scheduler.WireClass]-before[scheduler.WireClass], after[callBytes]-before[callBytes]
 		if probes == 0 || 1000*probes >= 5*calls {
 			t.Errorf("%d bytes of looks beside %d of calls are %.2f%%", probes, calls, 100*float64(probes)/float64(calls))
 		}
@@ -788,17 +783,17 @@ func TestTheNumberOfAProberIsNeverGivenToAnother(t *testing.T) {
 		f.after(5 * time.Second)
 		f.kill("p-a1")
 		f.kill("p-a2")
-		f.after(forgetAfter + time.Minute)
+		f.after(scheduler.ForgetAfter + time.Minute)
 		f.lead() // it knows what is recorded
 		f.look("p-new", "a")
 		f.after(5 * time.Second)
-		docs, _, err := f.store.List(t.Context(), store.Query{Kind: KindProber})
+		docs, _, err := f.store.List(t.Context(), store.Query{Kind: scheduler.KindProber})
 		if err != nil {
 			t.Fatal(err)
 		}
 		handles := map[string]uint32{} // :: prober → handle
 		for _, d := range docs {
-			var r ProberRecord
+			var r scheduler.ProberRecord
 			if err := json.Unmarshal(d.Body, &r); err != nil {
 				t.Fatal(err)
 			}

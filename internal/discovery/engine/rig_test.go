@@ -19,6 +19,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
@@ -304,14 +305,14 @@ func (r *rig) expect(l *leading, want string) {
 }
 
 // history is what is recorded, oldest first.
-func (r *rig) history() (all []Record) {
+func (r *rig) history() (all []history.Record) {
 	r.t.Helper()
-	docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindTransition})
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	for _, d := range docs {
-		var x Record
+		var x history.Record
 		if err := json.Unmarshal(d.Body, &x); err != nil {
 			r.t.Fatal(err)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
@@ -104,7 +105,7 @@ func TestFlapsShowWhoWasQuarantinedAndTheChangesThatEarnedIt(t *testing.T) {
 			time.Sleep(40 * time.Second)
 		}
 		synctest.Wait()
-		all := Quarantines(r.history())
+		all := history.Quarantines(r.history())
 		if len(all) != 1 || all[0].Instance != "i2" || all[0].Seconds != 60 {
 			t.Fatalf("quarantines are %+v", all)
 		}
@@ -127,7 +128,7 @@ func TestFlapsShowWhoWasQuarantinedAndTheChangesThatEarnedIt(t *testing.T) {
 			r.hosts.set("i2", workload.InstanceLive)
 		}
 		synctest.Wait()
-		all = Quarantines(r.history())
+		all = history.Quarantines(r.history())
 		if len(all) != 2 || all[0].Seconds != 120 || len(all[0].EarnedBy) != 5 || !all[0].At.After(all[1].At) { // the count starts anew
 			t.Errorf("after another: %+v", all)
 		}

@@ -8,16 +8,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
-const (
-	sweepEvery = 60  // ticks
-	trimEvery  = 600 // ticks
-	keptFor    = 7 * 24 * 3600
-	keptBytes  = 1 << 30
-)
+const sweepEvery = 60 // ticks
 
 // second is one turn of the plane.
 func (t *term) second(ctx context.Context) {
@@ -29,20 +25,17 @@ func (t *term) second(ctx context.Context) {
 	t.routes()
 	// 2. What is there, and what is said of it; then the second is over.
 	t.inventory.Tick()
-	t.dropped()
 	t.unrouted()
-	t.attendance()
-	t.suspicion()
+	t.probes.CheckProbers()
 	tick := t.ingest.Seal()
-	t.charged()
+	t.checkAlerts()
 	t.failing(tick)
 	t.sealed++
 	t.sealedAt = t.p.cfg.Now()
-	full := t.keeper.Add(tick, t.named)
+	full := t.archiver.Evidence.Add(tick, t.named)
 	// 3. The verdicts.
 	transitions := t.fold(tick)
-	t.expire(tick.Number)
-	t.paces(tick)
+	t.probes.Tick(tick)
 	t.mu.Unlock()
 	if full {
 		select {
@@ -52,7 +45,7 @@ func (t *term) second(ctx context.Context) {
 	}
 	// 4. On disk before it is published, unless the store takes too long.
 	t.took = time.Since(began)
-	t.records.put(ctx, transitions)
+	t.records.Put(ctx, transitions)
 	began = time.Now()
 	followed := t.publish(true)
 	t.took += time.Since(began)
@@ -109,7 +102,7 @@ func (t *term) forgetServices() {
 			t.p.cfg.Views.Forget(name)
 			delete(t.turning, name)
 			delete(t.known, name)
-			delete(t.alarms, name)
+			t.alerts.forget(name)
 			delete(t.fares, name)
 			t.rest.Done(name)
 			t.detection.forget(name)
@@ -120,7 +113,7 @@ func (t *term) forgetServices() {
 	}
 }
 
-func (t *term) fold(tick evidence.Tick) (out []Record) {
+func (t *term) fold(tick evidence.Tick) (out []history.Record) {
 	at := t.p.cfg.Now().UTC()
 	for _, x := range t.eval.Fold(tick) {
 		out = append(out, t.record(x, at)...)
@@ -130,7 +123,7 @@ func (t *term) fold(tick evidence.Tick) (out []Record) {
 
 // record makes the record of a transition; none where the instance is not known
 // any more.
-func (t *term) record(x evaluate.Transition, at time.Time) []Record {
+func (t *term) record(x evaluate.Transition, at time.Time) []history.Record {
 	row, known := t.reg.Get(x.Instance)
 	if !known {
 		return nil
@@ -138,12 +131,12 @@ func (t *term) record(x evaluate.Transition, at time.Time) []Record {
 	if x.Ready && !row.EverReady {
 		row.EverReady = true
 		t.reg.Put(row)
-		t.records.stage(row)
+		t.records.Stage(row)
 	}
 	t.detection.verdict(x.Service, x.Handle, x.Change, time.Now())
-	r := recordOf(x, row, at)
+	r := history.NewRecord(x, row, at)
 	t.log.Info("verdict", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "why", r.Why)
-	return []Record{r}
+	return []history.Record{r}
 }
 
 // between is what is not left to the next second: instances that ended by the
@@ -156,7 +149,7 @@ func (t *term) between(ctx context.Context) {
 	left := append(t.takeEnded(), t.takeRefused()...)
 	t.mu.Unlock()
 	if len(left) > 0 {
-		t.records.put(ctx, left)
+		t.records.Put(ctx, left)
 	}
 	if followed := t.publish(false); followed || len(left) > 0 {
 		t.p.moved()
@@ -165,7 +158,7 @@ func (t *term) between(ctx context.Context) {
 
 // takeRefused folds what was heard of instances in this second that puts them
 // out by hard evidence.
-func (t *term) takeRefused() (out []Record) {
+func (t *term) takeRefused() (out []history.Record) {
 	at := t.p.cfg.Now().UTC()
 	t.ingest.SealEarly(func(r evidence.TickRow) bool {
 		x, left := t.eval.Early(r)
@@ -212,7 +205,7 @@ func (t *term) publish(turn bool) (followed bool) {
 			followed = followed || t.turning[name]
 			delete(t.turning, name)
 		}
-		t.watch(name, p)
+		t.alerts.checkView(name, p.Lost, t.followTrips(name), t.eval)
 	}
 	return followed
 }
@@ -246,40 +239,4 @@ func (t *term) regulate() {
 func (t *term) named(handle uint32) (evidence.Named, bool) {
 	x, ok := t.reg.ByHandle(handle)
 	return evidence.Named{Handle: x.Handle, ID: x.ID, Service: x.Service}, ok
-}
-
-// keep writes segments and trims old ones, beside the seconds: a bucket that is
-// slow delays none.
-func (t *term) keep(ctx context.Context) {
-	for written := 0; ; written++ {
-		select { // the end of the term, or a full segment
-		case <-ctx.Done():
-			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastCommit)
-			defer cancel()
-			t.write(last)
-			return
-		case <-t.flush:
-		}
-		t.write(ctx)
-		if written%(trimEvery/evidence.FlushEvery) == 0 {
-			t.mu.Lock()
-			now := t.eval.Now()
-			t.mu.Unlock()
-			if err := t.keeper.Trim(ctx, now-keptFor, keptBytes); err != nil && ctx.Err() == nil {
-				t.log.Warn("cannot trim kept evidence", "error", err)
-			}
-		}
-	}
-}
-
-// write writes a segment, if this control leads still: another's is not to be
-// written over.
-func (t *term) write(ctx context.Context) {
-	err := t.lead.Commit(ctx, nil)
-	if err == nil {
-		err = t.toBucket(func() error { return t.keeper.Flush(ctx) })
-	}
-	if err != nil {
-		t.log.Warn("evidence is not kept yet", "error", err)
-	}
 }

@@ -161,7 +161,7 @@ func TestInABurstWithdrawalsKeepTheirBudgetAndTheRestIsShedDeclaredAndArrives(t 
 		if c.longest != slo.Longest || c.shed != slo.Longest || c.marked == 0 {
 			t.Errorf("%s are declared, at most %s, and in %d views", c.shed, c.longest, c.marked)
 		}
-		if alarms := l.Alarms(); len(alarms) == 0 {
+		if alarms := l.Alerts(); len(alarms) == 0 {
 			t.Error("no alarm says that changes wait")
 		}
 		c.saturate(false)

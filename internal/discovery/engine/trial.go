@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -120,13 +121,13 @@ func begins(past evaluate.Past, seconds int64) int64 {
 }
 
 // past gathers what is retained of the service.
-func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.Past, []Record, error) {
+func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.Past, []history.Record, error) {
 	t.mu.Lock()
 	past := evaluate.Past{Service: name, InForce: t.inForce(name), Guard: t.policy(name).Guard.Policy(), To: t.eval.Now()}
 	there := t.eval.Entered(name)
 	t.mu.Unlock()
 	past.From = max(past.To-seconds+1, 1)
-	kept, err := t.keeper.Of(ctx, past.From-settling, name)
+	kept, err := t.archiver.Evidence.Of(ctx, past.From-settling, name)
 	if err != nil && len(kept.Ticks) == 0 {
 		return past, nil, fmt.Errorf("cannot read the evidence of service %s: %w", name, err)
 	}
@@ -148,18 +149,18 @@ func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.P
 
 // recorded are a service's transitions, in the order of their ticks: those of
 // the store, and sealed ones since.
-func (t *term) recorded(ctx context.Context, name string, since time.Time) (all []Record, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindTransition, Prefix: name + "."})
+func (t *term) recorded(ctx context.Context, name string, since time.Time) (all []history.Record, err error) {
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: history.KindTransition, Prefix: name + "."})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
 	}
 	for _, d := range docs {
-		var x Record
+		var x history.Record
 		if json.Unmarshal(d.Body, &x) == nil {
 			all = append(all, x)
 		}
 	}
-	all, err = t.archive.Transitions(ctx, name, all, func(all []Record) bool { return oldest(all).After(since) })
+	all, err = t.archiver.Archive.Transitions(ctx, name, all, func(all []history.Record) bool { return oldest(all).After(since) })
 	if err != nil {
 		t.log.Warn("a contract is tried without all of the sealed history", "service", name, "error", err)
 	}
@@ -169,7 +170,7 @@ func (t *term) recorded(ctx context.Context, name string, since time.Time) (all 
 // earlier are the contracts that were in force before the present one, since
 // some time before the window: each until the second after it was replaced.
 func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (out []evaluate.Earlier, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: KindPolicy, Prefix: name + "."})
+	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: history.KindPolicy, Prefix: name + "."})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
 	}
@@ -177,7 +178,7 @@ func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (ou
 	sealed := t.sealedAt
 	t.mu.Unlock()
 	for _, d := range docs {
-		var p Policy
+		var p history.Policy
 		if json.Unmarshal(d.Body, &p) != nil || p.Service != name || p.What != "contract" || len(p.Before) == 0 {
 			continue
 		}
@@ -196,7 +197,7 @@ func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (ou
 }
 
 // oldest is the instant of the oldest record; far off where there is none.
-func oldest(all []Record) time.Time {
+func oldest(all []history.Record) time.Time {
 	at := time.Unix(1<<40, 0)
 	for _, r := range all {
 		if r.At.Before(at) {
@@ -208,8 +209,8 @@ func oldest(all []Record) time.Time {
 
 // members are the instances that there were in the window, each with where it
 // begins and what became known of it.
-func members(records []Record, there []evaluate.Entered, past evaluate.Past) (out []evaluate.PastMember) {
-	by := map[uint32][]Record{} // :: handle → its records, in order
+func members(records []history.Record, there []evaluate.Entered, past evaluate.Past) (out []evaluate.PastMember) {
+	by := map[uint32][]history.Record{} // :: handle → its records, in order
 	for _, r := range records {
 		by[r.Row.Handle] = append(by[r.Row.Handle], r)
 	}
@@ -227,7 +228,7 @@ func members(records []Record, there []evaluate.Entered, past evaluate.Past) (ou
 	return out
 }
 
-func member(own []Record, past evaluate.Past) (m evaluate.PastMember, was bool) {
+func member(own []history.Record, past evaluate.Past) (m evaluate.PastMember, was bool) {
 	first := own[0]
 	m.Row, m.Born = first.Row, first.State.Born
 	m.Row.Gone, m.Row.Terminating, m.Row.EverReady = false, false, false
@@ -249,7 +250,7 @@ func member(own []Record, past evaluate.Past) (m evaluate.PastMember, was bool) 
 }
 
 // before is a state as far as a change tells what it was changed from.
-func before(r Record, at int64) *eligibility.State {
+func before(r history.Record, at int64) *eligibility.State {
 	s := &eligibility.State{Born: r.State.Born, Judged: at, Verdict: r.From, Rule: r.FromRule, Since: at, Weight: 1000, Ready: r.FromRule != eligibility.Starting}
 	if r.From == eligibility.Ineligible {
 		s.Weight = 0
@@ -269,7 +270,7 @@ func within(past evaluate.Past) (n int) {
 
 // reproduced counts the recorded changes of the window, and those of them that
 // the trial of the contract in force gives at the same tick.
-func reproduced(base evaluate.Trial, records []Record, past evaluate.Past) (recorded, same int) {
+func reproduced(base evaluate.Trial, records []history.Record, past evaluate.Past) (recorded, same int) {
 	type change struct {
 		handle uint32
 		tick   int64
@@ -321,9 +322,9 @@ func trips(tried, base evaluate.Trial, when func(int64) time.Time) (out []GuardT
 
 // calendar dates ticks for people: from the recorded change before, or else
 // counted back from now.
-func calendar(records []Record, last int64, now time.Time) func(tick int64) time.Time {
+func calendar(records []history.Record, last int64, now time.Time) func(tick int64) time.Time {
 	return func(tick int64) time.Time {
-		i, _ := slices.BinarySearchFunc(records, tick+1, func(r Record, at int64) int { return cmp.Compare(r.Tick, at) })
+		i, _ := slices.BinarySearchFunc(records, tick+1, func(r history.Record, at int64) int { return cmp.Compare(r.Tick, at) })
 		if i > 0 && !records[i-1].At.IsZero() {
 			return records[i-1].At.Add(time.Duration(tick-records[i-1].Tick) * time.Second)
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -199,10 +200,10 @@ func TestWhatIsLostOfTheEvidenceIsSaidInATrial(t *testing.T) {
 func (r *rig) replaces(was, is eligibility.Contract) {
 	r.t.Helper()
 	r.applied++
-	change := Policy{Service: "s", At: time.Now(), What: "contract", Before: encode(was)}
+	change := history.Policy{Service: "s", At: time.Now(), What: "contract", Before: encode(was)}
 	_, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
 		{Key: store.Key{Kind: KindContract, Name: "s"}, Any: true, Body: encode(is)},
-		{Key: store.Key{Kind: KindPolicy, Name: fmt.Sprint("s.", r.applied)}, Any: true, Body: encode(change)},
+		{Key: store.Key{Kind: history.KindPolicy, Name: fmt.Sprint("s.", r.applied)}, Any: true, Body: encode(change)},
 	}})
 	if err != nil {
 		r.t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -101,7 +102,7 @@ func replace[T any](ctx context.Context, st store.Store, r Request, kind, label 
 	if !declared {
 		old = defaults
 	}
-	change := engine.Policy{Service: r.Service, At: time.Now().UTC(), By: r.By, What: label}
+	change := history.Policy{Service: r.Service, At: time.Now().UTC(), By: r.By, What: label}
 	if change.Changes, err = fieldChanges(old, next); err != nil {
 		return err
 	}
@@ -113,30 +114,30 @@ func replace[T any](ctx context.Context, st store.Store, r Request, kind, label 
 	tx := records.Tx{Apply: store.Apply{Checks: []store.Check{r.Precondition}}}
 	tx.Put(kind, r.Service, version, next)
 	tx.Writes[0].Any = corrupt
-	tx.Put(engine.KindPolicy, r.Service+"."+ulid.Make().String(), 0, change)
+	tx.Put(history.KindPolicy, r.Service+"."+ulid.Make().String(), 0, change)
 	return tx.Commit(ctx, st)
 }
 
 // Changes returns the latest contract and policy changes from the store and the archive, oldest
 // first.
-func (s *Store) Changes(ctx context.Context, name string, limit int) ([]engine.Policy, error) {
-	all, err := records.List[engine.Policy](ctx, s.Records, engine.KindPolicy, name+".")
+func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.Policy, error) {
+	all, err := records.List[history.Policy](ctx, s.Records, history.KindPolicy, name+".")
 	if err != nil {
 		return nil, err
 	}
-	if len(all) == 0 || len(all) >= engine.KeptPolicies { // else none were sealed
+	if len(all) == 0 || len(all) >= history.KeptPolicies { // else none were sealed
 		// What cannot be read is said beside the transitions, which are in the same parts.
-		_ = engine.NewArchive(s.Bucket).Read(ctx, name, func(docs []engine.Sealed) bool {
+		_ = history.NewArchive(s.Bucket).Read(ctx, name, func(docs []history.Sealed) bool {
 			for _, d := range docs {
-				var p engine.Policy
-				if d.Kind == engine.KindPolicy && json.Unmarshal(d.Body, &p) == nil {
+				var p history.Policy
+				if d.Kind == history.KindPolicy && json.Unmarshal(d.Body, &p) == nil {
 					all = append(all, p)
 				}
 			}
 			return len(all) < limit
 		})
 	}
-	slices.SortStableFunc(all, func(x, y engine.Policy) int { return x.At.Compare(y.At) })
+	slices.SortStableFunc(all, func(x, y history.Policy) int { return x.At.Compare(y.At) })
 	return all[max(0, len(all)-limit):], nil
 }
 

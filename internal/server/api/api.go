@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -109,7 +110,7 @@ type Discovery interface {
 	Misfits(service string) []engine.Misfit
 	// Probers are those who look at instances, and how many instances nobody
 	// looks at; false says that nothing is known yet.
-	Probers() (all []engine.ProberState, unlooked int, observing bool)
+	Probers() (all []scheduler.ProberState, unlooked int, observing bool)
 	// Guards of a service that have tripped.
 	Guards(service string) []engine.GuardState
 	// Decide takes a person's decision about a guard that waits for one, of one

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -116,8 +117,8 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request[fairleadv1.ListTransitionsRequest]) (*connect.Response[fairleadv1.ListTransitionsResponse], error) {
 	name, instance := req.Msg.GetService(), req.Msg.GetInstance()
 	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
-	other := func(r engine.Record) bool { return instance != "" && r.Instance != instance }
-	all, missing, err := a.transitions(ctx, name, func(all []engine.Record) bool {
+	other := func(r history.Record) bool { return instance != "" && r.Instance != instance }
+	all, missing, err := a.transitions(ctx, name, func(all []history.Record) bool {
 		return len(slices.DeleteFunc(slices.Clone(all), other)) < limit
 	})
 	if err != nil {
@@ -227,8 +228,8 @@ func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.
 func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
 	name := req.Msg.GetService()
 	day := time.Now().Add(-flapsFor)
-	all, _, err := a.transitions(ctx, name, func(all []engine.Record) bool {
-		return len(all) == 0 || slices.MinFunc(all, func(x, y engine.Record) int { return x.At.Compare(y.At) }).At.After(day)
+	all, _, err := a.transitions(ctx, name, func(all []history.Record) bool {
+		return len(all) == 0 || slices.MinFunc(all, func(x, y history.Record) int { return x.At.Compare(y.At) }).At.After(day)
 	})
 	if err != nil {
 		return nil, err
@@ -240,7 +241,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 		out.Changes += int32(s.Flaps)
 		until[s.ID] = s.Until
 	}
-	for _, q := range engine.Quarantines(all) {
+	for _, q := range history.Quarantines(all) {
 		m := &fairleadv1.Quarantine{
 			Instance: q.Instance, At: timestamp(q.At), Length: durationpb.New(time.Duration(q.Seconds) * time.Second),
 			InForce: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
@@ -256,12 +257,12 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 // transitions of a service, in their order: those of the store, and sealed ones
 // while more says so; of a service that is not known that is said. What is
 // missing says why not all of them could be read.
-func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([]engine.Record) bool) (all []engine.Record, missing string, err error) {
-	all, err = records.List[engine.Record](ctx, a.store, engine.KindTransition, name+".")
+func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([]history.Record) bool) (all []history.Record, missing string, err error) {
+	all, err = records.List[history.Record](ctx, a.store, history.KindTransition, name+".")
 	if err != nil {
 		return nil, "", err
 	}
-	all, err = engine.NewArchive(a.bucket).Transitions(ctx, name, all, more)
+	all, err = history.NewArchive(a.bucket).Transitions(ctx, name, all, more)
 	if err != nil {
 		missing = err.Error()
 	}
@@ -273,7 +274,7 @@ func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([
 	return all, missing, nil
 }
 
-func transitionTo(r engine.Record) *fairleadv1.Transition {
+func transitionTo(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
 		At: timestamp(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
 		Weight: float64(r.Weight) / 1000, Why: r.Why, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,

@@ -19,7 +19,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -33,7 +35,7 @@ type believed struct {
 	standings []engine.Standing
 	misfits   []engine.Misfit
 	guards    []engine.GuardState
-	probers   []engine.ProberState
+	probers   []scheduler.ProberState
 	sources   []inventory.SourceState
 	differ    []inventory.Difference
 	decided   engine.GuardDecision
@@ -46,9 +48,9 @@ func (b *believed) Standings(name string) ([]engine.Standing, bool) {
 	return slices.Clone(b.standings), b.observing
 }
 
-func (b *believed) Probers() ([]engine.ProberState, int, bool) { return b.probers, 4, b.observing }
-func (b *believed) Misfits(string) []engine.Misfit             { return b.misfits }
-func (b *believed) Guards(string) []engine.GuardState          { return b.guards }
+func (b *believed) Probers() ([]scheduler.ProberState, int, bool) { return b.probers, 4, b.observing }
+func (b *believed) Misfits(string) []engine.Misfit                { return b.misfits }
+func (b *believed) Guards(string) []engine.GuardState             { return b.guards }
 func (b *believed) Decide(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
 	b.decided = d
 	return b.guards, nil
@@ -208,7 +210,7 @@ func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
 
 func TestProbersAreListedWithTheirSilenceTheirTargetsAndWhyTheyAreDoubted(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, probers: []engine.ProberState{
+		b := &believed{observing: true, probers: []scheduler.ProberState{
 			{Name: "p1", Zone: "a", Connected: true, Targets: 12, Borrowed: 2, Assignment: 5, Looked: time.Now().Add(-time.Minute), Suspect: time.Unix(8, 0), Why: "10 of 12 fail"},
 			{Name: "p2", Zone: "b", Silent: time.Hour, Gone: true},
 		}}
@@ -293,7 +295,7 @@ func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 		client := w.seeing(&believed{observing: true, standings: []engine.Standing{s}})
 		at := time.Now().Add(-time.Hour).UTC()
 		for n := range int64(5) {
-			r := engine.Record{
+			r := history.Record{
 				Service: "hello", Instance: "i1", Tick: 96 + n, At: at.Add(time.Duration(n) * time.Second),
 				From: eligibility.Eligible, To: eligibility.Ineligible, Rule: eligibility.FailingProbes, Why: "most of the looks fail",
 			}
@@ -304,7 +306,7 @@ func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 				r.Rule, r.Quarantined = eligibility.Quarantined, true
 				r.State.Quarantine.Until = 160
 			}
-			w.put(engine.KindTransition, fmt.Sprintf("hello.%012d.1", r.Tick), r)
+			w.put(history.KindTransition, fmt.Sprintf("hello.%012d.1", r.Tick), r)
 		}
 		r, err := client.ListFlaps(w.ctx, connect.NewRequest(&fairleadv1.ListFlapsRequest{Service: "hello"}))
 		if err != nil {

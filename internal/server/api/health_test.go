@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -121,7 +122,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 
 func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.put(engine.KindInstance, "i1", leased("i1", "hello"))
+		w.put(history.KindInstance, "i1", leased("i1", "hello"))
 		w.own("hello", ownership.Lease)
 		w.configure(func(c *Config) {
 			c.Discovery = &believed{observing: true, standings: []engine.Standing{

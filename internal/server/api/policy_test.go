@@ -11,7 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -46,24 +46,24 @@ func TestAChangeOfTheContractIsInTheHistoryWithWhatItChanged(t *testing.T) {
 func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		var docs []engine.Sealed
+		var docs []history.Sealed
 		at := time.Now().Add(-time.Hour)
 		for i := range 10 {
-			r := engine.Record{
+			r := history.Record{
 				Service: "hello", Instance: fmt.Sprint("i", i), At: at.Add(time.Duration(i) * time.Second), Tick: int64(i), To: eligibility.Eligible, Row: registry.Instance{Handle: uint32(i + 1)},
 			}
 			name := fmt.Sprintf("hello.%012d.%d", r.Tick, r.Row.Handle)
-			w.put(engine.KindTransition, name, r)
+			w.put(history.KindTransition, name, r)
 			if i < 7 {
-				d, err := w.st.Get(w.ctx, store.Key{Kind: engine.KindTransition, Name: name})
+				d, err := w.st.Get(w.ctx, store.Key{Kind: history.KindTransition, Name: name})
 				if err != nil {
 					t.Fatal(err)
 				}
-				docs = append(docs, engine.Sealed{Kind: d.Kind, Name: d.Name, At: r.At, Body: d.Body})
-				w.erase(engine.KindTransition, name)
+				docs = append(docs, history.Sealed{Kind: d.Kind, Name: d.Name, At: r.At, Body: d.Body})
+				w.erase(history.KindTransition, name)
 			}
 		}
-		if err := engine.NewArchive(w.bucket).Seal(context.Background(), "hello", docs, time.Now()); err != nil {
+		if err := history.NewArchive(w.bucket).Seal(context.Background(), "hello", docs, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 		list := func(limit int32, instance string) (names string, missing string) {

@@ -14,6 +14,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
@@ -198,7 +199,7 @@ func TestLeasesAndDeclarationsOfOneServiceRefuseEachOtherFromTheMomentThatTheyAr
 		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source external") {
 			t.Errorf("a lease of what was declared a moment ago: %v", err)
 		}
-		w.put(engine.KindInstance, "i1", leased("i1", "legacy"))
+		w.put(history.KindInstance, "i1", leased("i1", "legacy"))
 		w.own("legacy", ownership.Lease)
 		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source lease") {
 			t.Errorf("a declaration of what has leases: %v", err)
@@ -223,9 +224,9 @@ func leased(id, of string) registry.Instance {
 func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(engine.KindInstance, "i1", leased("i1", "batch"))
+		w.put(history.KindInstance, "i1", leased("i1", "batch"))
 		w.own("batch", ownership.Lease)
-		w.put(engine.KindInstance, "i2", leased("i2", "batch"))
+		w.put(history.KindInstance, "i2", leased("i2", "batch"))
 		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
 		w.own("pay", ownership.External)
 		r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -122,7 +122,7 @@ func (s *Service) nameIsFree(ctx context.Context, role identity.Role, name strin
 var memberKinds = map[identity.Role]string{
 	identity.Host:    service.KindHost,
 	identity.Gateway: service.KindGateway,
-	identity.Prober:  engine.KindProber,
+	identity.Prober:  scheduler.KindProber,
 }
 
 func nameInUse(role identity.Role, name string) error {

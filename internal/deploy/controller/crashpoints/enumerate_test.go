@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
 )
@@ -91,7 +91,7 @@ func TestCrashpoints(t *testing.T) {
 // by how many changes are seen as one: a report, and what the discovery plane
 // makes of them in a second.
 func mayVary(call string) bool {
-	return strings.HasPrefix(call, "report ") || strings.Contains(call, engine.KindTransition+" ") || strings.Contains(call, engine.KindInstance+" ")
+	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition+" ") || strings.Contains(call, history.KindInstance+" ")
 }
 
 // single runs a case of one fault, and the pairs that begin with it.

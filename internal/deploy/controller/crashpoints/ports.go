@@ -8,7 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -111,7 +111,7 @@ func applied(a store.Apply) string {
 			}
 		}
 		name := w.Kind + " " + normal(w.Name)
-		if w.Kind == engine.KindTransition { // named by tick and handle
+		if w.Kind == history.KindTransition { // named by tick and handle
 			name, _, _ = strings.Cut(name, ".")
 		}
 		if w.Delete {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
@@ -278,7 +279,7 @@ func (w *world) facts() facts {
 		}
 		switch d.Kind {
 		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindHandles:
-		case engine.KindTransition: // stays until it is sealed into the bucket
+		case history.KindTransition: // stays until it is sealed into the bucket
 		default:
 			f.left++
 		}

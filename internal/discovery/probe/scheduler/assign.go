@@ -1,4 +1,4 @@
-package engine
+package scheduler
 
 import (
 	"cmp"
@@ -7,50 +7,47 @@ import (
 	"slices"
 )
 
-// looker is a prober as it is assigned to targets.
-type looker struct{ name, zone string }
+// Node is a prober or a target.
+type Node struct{ ID, Zone string }
 
-// spot is a target as probers are assigned to it.
-type spot struct{ id, zone string }
-
-// pick is who looks at a target: two of its zone where there are two, and
+// Pick is who looks at a target: two of its zone where there are two, and
 // nobody where no prober has room.
-type pick struct {
-	probers []string
+type Pick struct {
+	Probers []string
 	// borrowed says that they stand in another zone, since its own has none.
 	borrowed bool
 }
 
-func (p pick) same(q pick) bool {
-	return p.borrowed == q.borrowed && slices.Equal(p.probers, q.probers)
+func (p Pick) same(q Pick) bool {
+	return p.borrowed == q.borrowed && slices.Equal(p.Probers, q.Probers)
 }
 
 const (
 	// lookers of a target where its zone has so many.
 	lookersEach = 2
-	// mostTargets of one prober: at five seconds each that is 400 looks a second.
-	mostTargets = 2000
+	// MaxTargets of one prober: at five seconds each that is 400 looks a second.
+	MaxTargets = 2000
 )
 
-// assign says who looks at what, by rendezvous hashing: each target ranks the
+// Assign says who looks at what, by rendezvous hashing: each target ranks the
 // probers of its zone, and takes the first two that have room. Who comes or goes
 // moves its own targets only, and everyone who computes it computes the same. A
 // zone without a prober borrows from the next one that has some, in the order of
 // their names.
-func assign(lookers []looker, spots []spot, most int) map[string]pick { // :: instance → pick
+func Assign(lookers []Node, spots []Node, most int) map[string]Pick { // :: instance → pick
 	lookers, spots = slices.Clone(lookers), slices.Clone(spots)
-	slices.SortFunc(lookers, func(a, b looker) int { return cmp.Compare(a.name, b.name) })
-	slices.SortFunc(spots, func(a, b spot) int { return cmp.Compare(a.id, b.id) }) // the older ones first: they keep their place
+	slices.SortFunc(lookers, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(spots, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) }) // the older ones first: they keep their place
 	zones := map[string][]*ranked{}                                                // :: zone → probers
 	for _, l := range lookers {
-		zones[l.zone] = append(zones[l.zone], &ranked{name: l.name, seed: hash(l.name), room: most})
+		zones[l.Zone] = append(zones[l.Zone], &ranked{name: l.ID, seed: hash(l.ID), room: most})
 	}
 	names := slices.Sorted(maps.Keys(zones))
-	out := make(map[string]pick, len(spots))
+	out := make(map[string]Pick, len(spots))
 	for _, s := range spots {
-		for _, zone := range ring(names, s.zone) {
-			if chosen := choose(zones[zone], hash(s.id)); len(chosen) > 0 {
-				out[s.id] = pick{chosen, zone != s.zone}
+		for _, zone := range ring(names, s.Zone) {
+			if chosen := choose(zones[zone], hash(s.ID)); len(chosen) > 0 {
+				out[s.ID] = Pick{chosen, zone != s.Zone}
 				break
 			}
 		}

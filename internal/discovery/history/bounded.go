@@ -1,4 +1,4 @@
-package engine
+package history
 
 import (
 	"bytes"
@@ -20,7 +20,10 @@ type bounded struct {
 	calls chan struct{} // one for each that runs, given up or not
 }
 
-func boundedBucket(b bucket.Bucket) bounded { return bounded{b, make(chan struct{}, mostCalls)} }
+// BoundedBucket wraps a bucket so that its calls return when their context ends.
+func BoundedBucket(b bucket.Bucket) bucket.Bucket {
+	return bounded{b, make(chan struct{}, mostCalls)}
+}
 
 // until is what f gives, or why ctx ended before it did.
 func until[T any](ctx context.Context, b bounded, f func() (T, error)) (T, error) {

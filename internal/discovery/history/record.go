@@ -1,4 +1,4 @@
-package engine
+package history
 
 import (
 	"encoding/json"
@@ -39,7 +39,8 @@ type Record struct {
 	State eligibility.State `json:"state"`
 }
 
-func recordOf(t evaluate.Transition, row registry.Instance, at time.Time) Record {
+// NewRecord returns the record of a transition.
+func NewRecord(t evaluate.Transition, row registry.Instance, at time.Time) Record {
 	why := t.Account()
 	return Record{
 		Service: t.Service, Instance: t.Instance, At: at, Tick: t.Tick,
@@ -49,9 +50,9 @@ func recordOf(t evaluate.Transition, row registry.Instance, at time.Time) Record
 	}
 }
 
-// key is in the order of ticks within a service; an instance has one change in
+// Key is in the order of ticks within a service; an instance has one change in
 // a tick at most.
-func (r Record) key() store.Key {
+func (r Record) Key() store.Key {
 	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Row.Handle)}
 }
 
@@ -61,7 +62,24 @@ func (r Record) write() store.Write {
 	if err != nil { // it holds nothing that JSON cannot say
 		panic("discovery: cannot encode a transition: " + err.Error())
 	}
-	return store.Write{Key: r.key(), Any: true, Body: b}
+	return store.Write{Key: r.Key(), Any: true, Body: b}
 }
 
-func erase(k store.Key) store.Write { return store.Write{Key: k, Any: true, Delete: true} }
+// Policy is a change of what governs a service's health, as it is recorded with
+// the change.
+type Policy struct {
+	Service string    `json:"service"`
+	At      time.Time `json:"at"`
+	By      string    `json:"by,omitempty"`
+	What    string    `json:"what"`    // contract or policy
+	Changes []string  `json:"changes"` // field by field, for people
+	// Before is the contract that was in force until then, as it was declared.
+	Before json.RawMessage `json:"before,omitempty"`
+}
+
+// Store kinds of this package.
+const (
+	KindTransition = "transition" // a Record, keyed by SERVICE.TICK.HANDLE
+	KindPolicy     = "policy"     // a Policy, keyed by SERVICE.ULID
+	KindInstance   = "instance"   // a registry.Instance, keyed by ID
+)

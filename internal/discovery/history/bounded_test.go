@@ -1,4 +1,4 @@
-package engine
+package history
 
 import (
 	"context"
@@ -27,7 +27,7 @@ func (h *hanging) List(context.Context, string) ([]bucket.Info, error) {
 func TestABucketThatHangsKeepsABoundedNumberOfCallsHoweverOftenItIsAsked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &hanging{freed: make(chan struct{})}
-		b := boundedBucket(h)
+		b := BoundedBucket(h)
 		for range 10 * mostCalls {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := b.List(ctx, ""); !errors.Is(err, context.DeadlineExceeded) {

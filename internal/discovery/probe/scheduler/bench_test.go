@@ -1,42 +1,46 @@
-package engine
+package scheduler
 
 import (
 	"fmt"
+	"sync"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // BenchmarkProbers measures what the estate's probers cost the leader: 60,000
 // instances in three zones, 90 probers.
 func BenchmarkProbers(b *testing.B) {
-	st := memory.Open(memory.Options{})
-	defer st.Close()
-	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Sources: onlyHosts(&hosts{changed: make(chan struct{})})})
-	t := p.begin(b.Context(), &lead{store: st, number: 1})
+	t := New(Config{
+		Lock: &sync.Mutex{}, Eval: evaluate.New(view.Version{}, view.Epoch{}, 0),
+		ReadyPath: func(string, string) string { return "" }, OnAssigned: func(string) {},
+	}, nil)
 	for i := range 90 {
-		t.probing.members[fmt.Sprint("p", i)] = &proberMember{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
+		t.members[fmt.Sprint("p", i)] = &proberMember{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
 	}
-	t.probing.count()
-	t.probing.change()
+	t.count()
+	t.change()
 	for i := range 60_000 {
 		x := registry.Instance{ID: fmt.Sprintf("01M8N67BYMY78NVWWS0%06d", i), Service: fmt.Sprint("s", i%450), Zone: string(rune('a' + i%3)), Address: "127.0.0.1:1", Listening: true}
-		x, _ = t.reg.Put(x)
-		t.enter(x)
+		x.Handle = uint32(i + 1)
+		t.cfg.Eval.Enter(x, nil)
+		t.Track(x, eligibility.Default())
 	}
 	b.Run("computing an assignment", func(b *testing.B) {
 		for b.Loop() {
-			t.probing.stale = true
+			t.stale = true
 			t.plan().compute()
 		}
 	})
 	b.Run("putting it in force where nothing moved", func(b *testing.B) {
-		t.probing.stale = true
+		t.stale = true
 		plan := t.plan()
 		plan.compute()
 		t.install(plan)
-		t.probing.stale = true
+		t.stale = true
 		plan = t.plan()
 		plan.compute()
 		for b.Loop() {

@@ -1,7 +1,6 @@
-package engine
+package scheduler
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,18 +13,15 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ErrNotObserving says that this control does not observe now: another leads.
-var ErrNotObserving = errors.New("this control does not lead, or has only just begun to")
-
 // ProberStream is one prober's stream to this control. It ends with the term, or
 // when another stream of the same prober takes its place.
 type ProberStream struct {
-	t    *term
+	sc   *Scheduler
 	m    *proberMember
 	wake chan struct{} // holds one: there may be news
 	done chan struct{}
 
-	// The rest is guarded by the term's mu.
+	// The rest is guarded by Config.Lock.
 	ended bool
 	begun bool                   // its first assignment was given
 	sent  map[uint32]ProbeTarget // :: handle → as the prober has it
@@ -66,25 +62,19 @@ type ProbeLook struct {
 	Detail   string // for people
 }
 
-// Prober begins the stream of a prober, by the name in its identity.
-func (p *Plane) Prober(name, zone string) (*ProberStream, error) {
-	t := p.current()
-	if t == nil {
-		return nil, ErrNotObserving
+// Connect opens the stream of a prober and ends its previous one. It returns nil after Close.
+func (sc *Scheduler) Connect(name, zone string) *ProberStream {
+	if sc.closed {
+		return nil
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.over {
-		return nil, ErrNotObserving
-	}
-	s := &ProberStream{t: t, wake: make(chan struct{}, 1), done: make(chan struct{}), sent: map[uint32]ProbeTarget{}}
-	first := !t.probing.any
-	delete(t.probing.forgetting, name)
-	m := t.probing.members[name]
+	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{}), sent: map[uint32]ProbeTarget{}}
+	first := !sc.any
+	delete(sc.forgetting, name)
+	m := sc.members[name]
 	if m == nil {
 		m = &proberMember{ProberRecord: ProberRecord{Name: name}}
-		t.probing.members[name] = m
-		t.log.Info("a prober has joined", "prober", name, "zone", zone)
+		sc.members[name] = m
+		sc.cfg.Log.Info("a prober has joined", "prober", name, "zone", zone)
 	}
 	if m.stream != nil {
 		m.stream.end()
@@ -95,36 +85,28 @@ func (p *Plane) Prober(name, zone string) (*ProberStream, error) {
 	s.m, m.stream = m, s
 	s.pending = map[uint32]bool{}
 	for _, id := range m.Targets {
-		if x := t.probing.targets[id]; x != nil {
+		if x := sc.targets[id]; x != nil {
 			s.pending[x.handle] = true
 		}
 	}
 	s.heard()
 	if m.Handle == 0 || !m.kept || m.gone {
 		m.gone, m.lost = false, false
-		t.probing.change()
+		sc.change()
 	}
-	if t.probing.count(); first {
-		t.lookersChanged()
+	if sc.count(); first {
+		sc.cfg.OnAvailability()
 	}
 	s.wakeUp()
-	return s, nil
+	return s
 }
 
-// lookersChanged has contracts read anew: whether anybody looks at all changed.
-func (t *term) lookersChanged() {
-	for name := range t.known {
-		t.contract(name)
-		t.knowAll(name)
-	}
-}
-
-// endProbers ends every stream: this control observes no more.
-func (t *term) endProbers() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.over = true
-	for _, m := range t.probing.members {
+// Close ends all streams and refuses new ones.
+func (sc *Scheduler) Close() {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	sc.closed = true
+	for _, m := range sc.members {
 		if m.stream != nil {
 			m.stream.end()
 		}
@@ -142,10 +124,10 @@ func (s *ProberStream) end() {
 	close(s.done)
 }
 
-// Close says that the stream is no more.
+// Close ends all streams and refuses new ones.
 func (s *ProberStream) Close() {
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
+	s.sc.cfg.Lock.Lock()
+	defer s.sc.cfg.Lock.Unlock()
 	s.end()
 }
 
@@ -164,8 +146,8 @@ func (s *ProberStream) wakeUp() {
 
 // Beat notes that the prober was heard.
 func (s *ProberStream) Beat() {
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
+	s.sc.cfg.Lock.Lock()
+	defer s.sc.cfg.Lock.Unlock()
 	if !s.ended {
 		s.heard()
 	}
@@ -173,18 +155,18 @@ func (s *ProberStream) Beat() {
 
 func (s *ProberStream) heard() {
 	s.m.heard = time.Now()
-	s.m.until = s.m.heard.Add(goneAfter)
+	s.m.until = s.m.heard.Add(UnreachableAfter)
 }
 
 // News is what is to be told since it was asked last.
 func (s *ProberStream) News() (n ProbeNews) {
-	s.t.mu.Lock()
-	defer s.t.mu.Unlock()
+	s.sc.cfg.Lock.Lock()
+	defer s.sc.cfg.Lock.Unlock()
 	if s.ended {
 		return n
 	}
 	for _, handle := range slices.Sorted(maps.Keys(s.pending)) {
-		x := s.t.probing.byHandle.Get(handle)
+		x := s.sc.byHandle.Get(handle)
 		if x == nil || !x.by(s.m.Handle) {
 			if _, sent := s.sent[handle]; sent {
 				delete(s.sent, handle)
@@ -192,7 +174,7 @@ func (s *ProberStream) News() (n ProbeNews) {
 			}
 			continue
 		}
-		told := ProbeTarget{Handle: x.handle, ID: x.id, Address: x.address, Check: x.check, Interval: x.interval, Alone: len(x.probers) == 1}
+		told := ProbeTarget{Handle: x.handle, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, Alone: len(x.Probers) == 1}
 		if s.sent[x.handle] != told {
 			s.sent[x.handle] = told
 			n.Targets = append(n.Targets, told)
@@ -201,22 +183,22 @@ func (s *ProberStream) News() (n ProbeNews) {
 	s.pending = map[uint32]bool{}
 	n.Full, s.begun = !s.begun, true
 	n.Assignment = n.Full || len(n.Targets) > 0 || len(n.Dropped) > 0
-	n.Epoch, n.Version = s.t.lead.Epoch(), s.m.Version
+	n.Epoch, n.Version = s.sc.cfg.Epoch(), s.m.Version
 	n.Now, s.now = s.now, nil
 	return n
 }
 
 // Take takes a batch of looks in. False says that the stream has ended.
 func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
-	t := s.t
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	sc := s.sc
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
 	if s.ended {
 		return false
 	}
 	s.heard()
 	if number <= s.last {
-		t.ingest.Discard(outcome.Repeated, len(looks))
+		sc.cfg.Ingest.Discard(outcome.Repeated, len(looks))
 		return true
 	}
 	s.last = number
@@ -226,30 +208,30 @@ func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
 		batch[i] = evidence.Look{Instance: l.Instance, Result: l.Result, Age: l.Age}
 		bytes += uint64(max(l.Bytes, 0))
 	}
-	t.ingest.Weighed(probeBytes, bytes)
+	sc.cfg.Ingest.Weighed(WireClass, bytes)
 	if s.m.Handle == 0 { // nothing was ever assigned to it
-		t.ingest.Discard(evidence.NotAssigned, len(looks))
+		sc.cfg.Ingest.Discard(evidence.NotAssigned, len(looks))
 		return true
 	}
-	t.ingest.Probes(s.m.Handle, batch)
+	sc.cfg.Ingest.Probes(s.m.Handle, batch)
 	if slices.ContainsFunc(looks, func(l ProbeLook) bool { return l.Result == eligibility.Refused }) {
-		t.hurry()
+		sc.cfg.OnRefused()
 	}
-	s.m.looked = t.p.cfg.Now()
+	s.m.looked = sc.cfg.Now()
 	for _, l := range looks {
-		if x := t.probing.byHandle.Get(l.Instance); x != nil && !x.routine(l) && x.by(s.m.Handle) {
+		if x := sc.byHandle.Get(l.Instance); x != nil && !x.routine(l) && x.by(s.m.Handle) {
 			if l.Result != eligibility.Good {
-				t.detection.sample(l.Instance, time.Now().Add(-max(l.Age, 0)))
+				sc.cfg.OnFailure(l.Instance, time.Now().Add(-max(l.Age, 0)))
 			}
-			t.saw(x, s.m, l)
+			sc.saw(x, s.m, l)
 		}
 	}
 	return true
 }
 
 // routine reports whether a probe result is a plain success with no earlier result to replace.
-func (x *target) routine(l ProbeLook) bool {
-	return l.Result == eligibility.Good && l.Detail == "" && len(x.seen) == 0
+func (x *Target) routine(l ProbeLook) bool {
+	return l.Result == eligibility.Good && l.Detail == "" && len(x.Results) == 0
 }
 
 // mostDetail is how long a prober's word for people may be, in bytes.
@@ -258,21 +240,21 @@ const mostDetail = 200
 // saw notes a look for people. At a first refusal the others look at once:
 // whether they are refused as well decides between a closed port and a closed
 // way to it.
-func (t *term) saw(x *target, m *proberMember, l ProbeLook) {
-	i := slices.IndexFunc(x.seen, func(s seen) bool { return s.prober == m.Handle })
+func (sc *Scheduler) saw(x *Target, m *proberMember, l ProbeLook) {
+	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.Handle })
 	if i < 0 {
-		x.seen = append(slices.DeleteFunc(x.seen, func(s seen) bool { return !slices.Contains(x.probers, s.prober) }), seen{prober: m.Handle})
-		i = len(x.seen) - 1
+		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.Handle})
+		i = len(x.Results) - 1
 	}
-	x.seen[i].result, x.seen[i].detail = l.Result, strings.ToValidUTF8(l.Detail[:min(len(l.Detail), mostDetail)], "")
+	x.Results[i].Result, x.Results[i].Detail = l.Result, strings.ToValidUTF8(l.Detail[:min(len(l.Detail), mostDetail)], "")
 	was := slices.Contains(x.refused, m.Handle)
 	switch is := l.Result == eligibility.Refused; {
 	case was && !is:
 		x.refused = slices.DeleteFunc(x.refused, func(h uint32) bool { return h == m.Handle })
 	case is && !was:
 		x.refused = append(x.refused, m.Handle)
-		for _, h := range x.probers {
-			other := t.probing.handles[h]
+		for _, h := range x.Probers {
+			other := sc.handles[h]
 			if h != m.Handle && !slices.Contains(x.refused, h) && other != nil && other.stream != nil {
 				other.stream.now = append(other.stream.now, x.handle)
 				other.stream.wakeUp()
@@ -281,50 +263,39 @@ func (t *term) saw(x *target, m *proberMember, l ProbeLook) {
 	}
 }
 
-// tellProbes adds to what is said of an instance who looks at it.
-func (t *term) tellProbes(id, service string, classes []string) []string {
-	declared, is := t.contracts[service]
-	if !is {
-		declared = DefaultContract()
-	}
-	if !declared.Profile.Probe || len(classes) == 0 {
-		return classes
-	}
-	if !t.inForce(service).Profile.Probe {
-		classes[0] = "probes: there is no prober"
-		return classes
-	}
-	x := t.probing.targets[id]
+// Describe returns a line for operators that names the probers of an instance.
+func (sc *Scheduler) Describe(id string) string {
+	x := sc.targets[id]
 	switch {
 	case x == nil || x.over:
-		return append(classes, "probed by nobody: it is looked at from when it first listens until it is asked to stop")
-	case len(x.probers) == 0:
-		return append(classes, "probed by nobody: "+t.nobody())
+		return "probed by nobody: it is looked at from when it first listens until it is asked to stop"
+	case len(x.Probers) == 0:
+		return "probed by nobody: " + sc.nobody()
 	}
 	var by []string
-	for _, h := range x.probers {
-		if m := t.probing.handles[h]; m != nil {
-			by = append(by, m.Name+t.shown(x, m))
+	for _, h := range x.Probers {
+		if m := sc.handles[h]; m != nil {
+			by = append(by, m.Name+sc.shown(x, m))
 		}
 	}
 	slices.Sort(by)
-	how := strings.TrimSpace(x.check.Kind + " " + x.check.Path)
-	return append(classes, fmt.Sprintf("probed by %s; each %s by %s", strings.Join(by, ", "), x.interval, how))
+	how := strings.TrimSpace(x.Check.Kind + " " + x.Check.Path)
+	return fmt.Sprintf("probed by %s; each %s by %s", strings.Join(by, ", "), x.Interval, how)
 }
 
-func (t *term) nobody() string {
-	if t.probing.blind {
+func (sc *Scheduler) nobody() string {
+	if sc.blind {
 		return "no prober is heard"
 	}
 	return "no prober has room for it, or it was not assigned yet"
 }
 
 // shown is what is to be known of a prober beside what it looks at.
-func (t *term) shown(x *target, m *proberMember) (text string) {
+func (sc *Scheduler) shown(x *Target, m *proberMember) (text string) {
 	switch {
 	case x.borrowed:
 		text = fmt.Sprintf(" (borrowed from zone %s", m.Zone)
-	case len(x.probers) == 1:
+	case len(x.Probers) == 1:
 		text = " (alone"
 	}
 	add := func(what string) {
@@ -340,9 +311,9 @@ func (t *term) shown(x *target, m *proberMember) (text string) {
 	if !m.suspect.IsZero() {
 		add("suspect")
 	}
-	for _, s := range x.seen {
-		if s.prober == m.Handle && s.detail != "" {
-			add(fmt.Sprintf("%s: %s", s.result, s.detail))
+	for _, s := range x.Results {
+		if s.Prober == m.Handle && s.Detail != "" {
+			add(fmt.Sprintf("%s: %s", s.Result, s.Detail))
 		}
 	}
 	if text != "" {
@@ -350,3 +321,6 @@ func (t *term) shown(x *target, m *proberMember) (text string) {
 	}
 	return text
 }
+
+// WireClass is the class under which the ingest counts the bytes of probes.
+const WireClass = "probes"

@@ -1,4 +1,4 @@
-package engine
+package history
 
 import (
 	"bytes"
@@ -19,11 +19,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-// retention is for how many years sealed history is kept.
-const retention = 5
+// RetentionYears is for how many years sealed history is kept.
+const RetentionYears = 5
 
 const (
-	archivePrefix = "history/"
+	ArchivePrefix = "history/"
 	archiveFormat = "fairlead-history-1"
 	maxArchived   = 256 << 20 // bytes of one part, unpacked
 )
@@ -61,7 +61,7 @@ func (a Archive) Seal(ctx context.Context, name string, docs []Sealed, now time.
 	docs = slices.Clone(docs)
 	slices.SortStableFunc(docs, func(x, y Sealed) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Name, y.Name)) })
 	h := archiveHead{
-		Format: archiveFormat, Service: name, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, Until: now.AddDate(retention, 0, 0),
+		Format: archiveFormat, Service: name, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, Until: now.AddDate(RetentionYears, 0, 0),
 	}
 	var lines bytes.Buffer
 	enc := json.NewEncoder(&lines)
@@ -75,7 +75,7 @@ func (a Archive) Seal(ctx context.Context, name string, docs []Sealed, now time.
 		return err
 	}
 	sum := sha256.Sum256(lines.Bytes())
-	part := fmt.Sprintf("%s%s/%012d-%012d-%s", archivePrefix, name, h.From.Unix(), h.To.Unix(), hex.EncodeToString(sum[:8]))
+	part := fmt.Sprintf("%s%s/%012d-%012d-%s", ArchivePrefix, name, h.From.Unix(), h.To.Unix(), hex.EncodeToString(sum[:8]))
 	_, err = a.bucket.Put(ctx, bucket.Retained(part, h.Until), bytes.NewReader(body), true)
 	if err != nil && !errors.Is(err, bucket.ErrExists) {
 		return fmt.Errorf("cannot seal history: %w", err)
@@ -101,7 +101,7 @@ func packed(h archiveHead, lines []byte) ([]byte, error) {
 // says that it is enough or there are no more. What cannot be read is passed
 // over, and said in the error.
 func (a Archive) Read(ctx context.Context, name string, visit func([]Sealed) (more bool)) error {
-	list, err := a.bucket.List(ctx, archivePrefix+name+"/")
+	list, err := a.bucket.List(ctx, ArchivePrefix+name+"/")
 	if err != nil {
 		return fmt.Errorf("cannot list sealed history: %w", err)
 	}
@@ -126,7 +126,7 @@ func (a Archive) Read(ctx context.Context, name string, visit func([]Sealed) (mo
 func (a Archive) Transitions(ctx context.Context, name string, all []Record, more func([]Record) bool) ([]Record, error) {
 	seen := make(map[string]bool, len(all)) // :: name of a record → is there
 	for _, r := range all {
-		seen[r.key().Name] = true
+		seen[r.Key().Name] = true
 	}
 	var err error
 	if more(all) {
@@ -146,7 +146,7 @@ func (a Archive) Transitions(ctx context.Context, name string, all []Record, mor
 
 // newest is the instant of the newest document of a part, as its name says it.
 func newest(name string) string {
-	_, span, _ := strings.Cut(strings.TrimPrefix(name, archivePrefix), "/")
+	_, span, _ := strings.Cut(strings.TrimPrefix(name, ArchivePrefix), "/")
 	_, to, _ := strings.Cut(span, "-")
 	return to
 }
@@ -190,7 +190,7 @@ func (a Archive) part(ctx context.Context, name string) (docs []Sealed, err erro
 
 // Trim deletes parts whose day has passed.
 func (a Archive) Trim(ctx context.Context, now time.Time) error {
-	list, err := a.bucket.List(ctx, archivePrefix)
+	list, err := a.bucket.List(ctx, ArchivePrefix)
 	if err != nil {
 		return fmt.Errorf("cannot list sealed history: %w", err)
 	}

@@ -1,24 +1,26 @@
-package engine
+package scheduler
 
 import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // plan is what an assignment is computed of, and what it comes to.
 type plan struct {
-	lookers []looker
-	spots   []spot
+	lookers []Node
+	spots   []Node
 	records map[string]ProberRecord // :: prober → as it is
 	kept    map[string]bool         // :: prober → the store has its record
 	forgot  []store.Write
 	version uint64
 
-	before  map[string]pick // :: instance → as it is
-	picks   map[string]pick // :: instance → as it is to be
+	before  map[string]Pick // :: instance → as it is
+	picks   map[string]Pick // :: instance → as it is to be
 	moved   []string        // instances that others look at than before
 	changed []ProberRecord
 
@@ -29,53 +31,52 @@ type plan struct {
 	saturated bool // a prober is at capacity in the result
 }
 
-// assigning computes the assignment whenever members or targets changed, has it
-// recorded, and only then puts it in force: until the store answers, the one
-// before stands.
-func (t *term) assigning(ctx context.Context) {
+// Run computes the assignment whenever probers or targets change, until ctx ends. An assignment
+// takes effect only after it is stored.
+func (sc *Scheduler) Run(ctx context.Context) {
 	for {
 		select { // the end of the term, or something to compute
 		case <-ctx.Done():
 			return
-		case <-t.probing.wake:
+		case <-sc.wake:
 		}
-		for ctx.Err() == nil && !t.assign(ctx) {
-			pause(ctx, retryAfter)
+		for ctx.Err() == nil && !sc.assign(ctx) {
+			retry.Sleep(ctx, time.Second)
 		}
 	}
 }
 
-func (t *term) assign(ctx context.Context) (done bool) {
-	p := t.plan()
+func (sc *Scheduler) assign(ctx context.Context) (done bool) {
+	p := sc.plan()
 	if p == nil {
 		return true
 	}
 	p.compute()
 	if p.partial && p.saturated {
-		t.abandon(p)
-		return t.assign(ctx)
+		sc.abandon(p)
+		return sc.assign(ctx)
 	}
 	for part := range slices.Chunk(p.writes(), mostRecords) {
-		if err := t.lead.Commit(ctx, part); err != nil {
+		if err := sc.cfg.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
-				t.log.Warn("who looks at what is not recorded yet: the assignment before stands", "error", err)
+				sc.cfg.Log.Warn("who looks at what is not recorded yet: the assignment before stands", "error", err)
 			}
-			t.abandon(p)
+			sc.abandon(p)
 			return false
 		}
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.install(p)
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	sc.install(p)
 	return true
 }
 
 // abandon discards a plan and makes the next one a full plan.
-func (t *term) abandon(p *plan) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.probing.stale = true
-	maps.Copy(t.probing.dirty, p.dirty)
+func (sc *Scheduler) abandon(p *plan) {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	sc.stale = true
+	maps.Copy(sc.dirty, p.dirty)
 }
 
 // mostRecords of one commit; each may be as large as a full share of targets.
@@ -83,36 +84,35 @@ const mostRecords = 50
 
 // plan takes what is to be computed; nil is nothing. Where no prober is heard,
 // what is assigned stays so: nobody else could look.
-func (t *term) plan() *plan {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	p := t.probing
-	if !p.stale && len(p.dirty) == 0 {
+func (sc *Scheduler) plan() *plan {
+	sc.cfg.Lock.Lock()
+	defer sc.cfg.Lock.Unlock()
+	if !sc.stale && len(sc.dirty) == 0 {
 		return nil
 	}
-	out := &plan{records: map[string]ProberRecord{}, kept: map[string]bool{}, version: p.version + 1, before: p.picks}
-	for _, m := range p.sorted() {
+	out := &plan{records: map[string]ProberRecord{}, kept: map[string]bool{}, version: sc.version + 1, before: sc.picks}
+	for _, m := range sc.sorted() {
 		if m.Handle == 0 {
-			m.Handle = p.top + 1
-			p.enter(m)
+			m.Handle = sc.top + 1
+			sc.enter(m)
 		}
 		out.records[m.Name], out.kept[m.Name] = m.ProberRecord, m.kept
 		if !m.gone {
-			out.lookers = append(out.lookers, looker{m.Name, m.Zone})
+			out.lookers = append(out.lookers, Node{m.Name, m.Zone})
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.forgetting)) {
-		out.forgot = append(out.forgot, erase(ProberRecord{Name: name}.key()))
+	for _, name := range slices.Sorted(maps.Keys(sc.forgetting)) {
+		out.forgot = append(out.forgot, store.Write{Key: ProberRecord{Name: name}.key(), Any: true, Delete: true})
 	}
-	out.partial = !p.stale && !p.saturated && len(p.lookers) > 0 && slices.Equal(p.lookers, out.lookers)
-	out.dirty, p.dirty, p.stale = p.dirty, map[string]bool{}, false
-	ids := maps.Keys(p.targets)
+	out.partial = !sc.stale && !sc.saturated && len(sc.lookers) > 0 && slices.Equal(sc.lookers, out.lookers)
+	out.dirty, sc.dirty, sc.stale = sc.dirty, map[string]bool{}, false
+	ids := maps.Keys(sc.targets)
 	if out.partial {
 		ids = maps.Keys(out.dirty)
 	}
 	for id := range ids {
-		if x := p.targets[id]; x != nil && !x.over {
-			out.spots = append(out.spots, spot{x.id, x.zone})
+		if x := sc.targets[id]; x != nil && !x.over {
+			out.spots = append(out.spots, Node{x.id, x.zone})
 		}
 	}
 	return out
@@ -123,21 +123,21 @@ func (p *plan) compute() {
 		p.picks = p.before
 		return
 	}
-	p.picks = assign(p.lookers, p.spots, mostTargets)
+	p.picks = Assign(p.lookers, p.spots, MaxTargets)
 	targets := map[string][]string{} // :: prober → instances
 	for id, x := range p.picks {
-		for _, name := range x.probers {
+		for _, name := range x.Probers {
 			targets[name] = append(targets[name], id)
 		}
 	}
 	for _, s := range p.spots {
-		if was, is := p.before[s.id]; !is || p.dirty[s.id] || !was.same(p.picks[s.id]) {
-			p.moved = append(p.moved, s.id)
+		if was, is := p.before[s.ID]; !is || p.dirty[s.ID] || !was.same(p.picks[s.ID]) {
+			p.moved = append(p.moved, s.ID)
 		}
 	}
 	affected := map[string]bool{} // probers that had a dirty target
 	for id := range p.dirty {
-		for _, name := range p.before[id].probers {
+		for _, name := range p.before[id].Probers {
 			affected[name] = true
 		}
 	}
@@ -150,7 +150,7 @@ func (p *plan) compute() {
 			targets[name] = append(clean, targets[name]...)
 		}
 		slices.Sort(targets[name])
-		p.saturated = p.saturated || len(targets[name]) >= mostTargets
+		p.saturated = p.saturated || len(targets[name]) >= MaxTargets
 		if p.kept[name] && slices.Equal(r.Targets, targets[name]) {
 			continue
 		}
@@ -168,39 +168,39 @@ func (p *plan) writes() []store.Write {
 }
 
 // install puts an assignment in force that is recorded.
-func (t *term) install(p *plan) {
+func (sc *Scheduler) install(p *plan) {
 	if len(p.changed) > 0 {
-		t.probing.version = p.version
+		sc.version = p.version
 	}
 	for _, r := range p.changed {
-		if m := t.probing.members[r.Name]; m != nil {
+		if m := sc.members[r.Name]; m != nil {
 			m.Targets, m.Version, m.kept = r.Targets, r.Version, true
 		}
 	}
 	for _, w := range p.forgot {
-		delete(t.probing.forgetting, w.Name)
+		delete(sc.forgetting, w.Name)
 	}
-	t.probing.lookers, t.probing.saturated = p.lookers, p.saturated
+	sc.lookers, sc.saturated = p.lookers, p.saturated
 	if p.partial {
 		for id := range p.dirty {
-			delete(t.probing.picks, id)
+			delete(sc.picks, id)
 		}
-		maps.Copy(t.probing.picks, p.picks)
+		maps.Copy(sc.picks, p.picks)
 	} else {
-		t.probing.picks, t.probing.unlooked = p.picks, len(p.spots)-len(p.picks)
+		sc.picks, sc.unlooked = p.picks, len(p.spots)-len(p.picks)
 	}
 	for _, id := range p.moved {
-		if x := t.probing.targets[id]; x != nil && !x.over {
+		if x := sc.targets[id]; x != nil && !x.over {
 			pick := p.picks[id]
 			x.borrowed = pick.borrowed
-			t.precede(x, t.handlesOf(pick.probers))
+			sc.precede(x, sc.handlesOf(pick.Probers))
 		}
 	}
 }
 
-func (t *term) handlesOf(names []string) (handles []uint32) {
+func (sc *Scheduler) handlesOf(names []string) (handles []uint32) {
 	for _, name := range names {
-		if m := t.probing.members[name]; m != nil {
+		if m := sc.members[name]; m != nil {
 			handles = append(handles, m.Handle)
 		}
 	}

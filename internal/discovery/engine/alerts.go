@@ -1,0 +1,204 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Reasons of alerts about a service.
+const (
+	ReasonNoHealthyInstances alert.Reason = "NoHealthyInstances"
+	ReasonGuardTripped       alert.Reason = "GuardTripped"
+	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
+	ReasonHighErrorRate      alert.Reason = "HighErrorRate"
+	ReasonClientsFailing     alert.Reason = "ClientsFailing"
+	ReasonRemovalUnconfirmed alert.Reason = "RemovalUnconfirmed"
+	ReasonSlowPropagation    alert.Reason = "SlowPropagation"
+)
+
+// serviceReasons is ordered by severity.
+var serviceReasons = []alert.Reason{
+	ReasonNoHealthyInstances, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
+	ReasonClientsFailing, ReasonRemovalUnconfirmed, ReasonSlowPropagation,
+}
+
+// Reasons of alerts about discovery as a whole.
+const (
+	ReasonProberUnreachable     alert.Reason = "ProberUnreachable"
+	ReasonProberSuspect         alert.Reason = "ProberSuspect"
+	ReasonAllProbersUnreachable alert.Reason = "AllProbersUnreachable"
+	ReasonProbersAtCapacity     alert.Reason = "ProbersAtCapacity"
+	ReasonBucketUnavailable     alert.Reason = "BucketUnavailable"
+	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
+)
+
+// checkView updates the alerts that follow from a newly assembled view.
+func (s *alertSet) checkView(name string, lost bool, guards []GuardState, eval *evaluate.Evaluator) {
+	unknown, total := eval.Unseen(name)
+	if lost {
+		s.raise(name, newAlert(ReasonNoHealthyInstances,
+			"No healthy instances. Run `fairlead explain {service}`.", "service", name))
+	} else {
+		s.resolve(name, ReasonNoHealthyInstances)
+	}
+	if len(guards) > 0 {
+		s.raise(name, guardAlert(name, guards))
+	} else {
+		s.resolve(name, ReasonGuardTripped)
+	}
+	if unknown > 0 && 2*unknown >= total {
+		s.raise(name, newAlert(ReasonHealthUnknown,
+			"No recent health data for {unknown} of {total} instances; their routing is unchanged. "+
+				"Run `fairlead instances {service}`.", "unknown", unknown, "total", total, "service", name))
+	} else {
+		s.resolve(name, ReasonHealthUnknown)
+	}
+}
+
+func guardAlert(name string, guards []GuardState) alert.Alert {
+	var groups []string
+	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
+	for _, g := range guards {
+		text := fmt.Sprintf("%d/%d of %s in %s", g.In, g.Counted, g.Group, cmp.Or(g.Zone, "small zones"))
+		if g.Decision != assemble.Undecided {
+			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.By, "an operator"))
+		}
+		if g.Mode == assemble.ServeAll || g.Decision == assemble.Declined {
+			effect = "The fraction guard keeps unhealthy instances in rotation."
+		}
+		groups = append(groups, text)
+	}
+	effect += " Run `fairlead instances {service}`."
+	undecided := func(g GuardState) bool { return g.Decision == assemble.Undecided }
+	if guards[0].Mode == assemble.HoldForPerson && slices.ContainsFunc(guards, undecided) {
+		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
+			"rotation, or `fairlead health guard decline {service}` to keep them."
+	}
+	return newAlert(ReasonGuardTripped, "Too few healthy instances ({groups}). "+effect,
+		"groups", strings.Join(groups, "; "), "mode", guards[0].Mode, "service", name)
+}
+
+// checkAlerts updates the alerts that follow from a tick's listings and request outcomes.
+func (t *term) checkAlerts() {
+	held, clients := t.inventory.Held(), map[string][]string{}
+	for _, c := range t.ingest.Charges() {
+		group := eligibility.Charged{Revision: c.Revision, Caller: c.Caller}
+		clients[c.Service] = append(clients[c.Service], group.Name())
+	}
+	for name := range t.known {
+		if h, ok := held[name]; ok {
+			t.alerts.raise(name, newAlert(ReasonRemovalUnconfirmed,
+				"{missing} of {total} instances are no longer listed by {scopes}. They stay registered "+
+					"until a second listing confirms this. Run `fairlead source diff`.",
+				"missing", h.Missing, "total", h.Total, "scopes", strings.Join(h.Scopes, ", ")))
+		} else {
+			t.alerts.resolve(name, ReasonRemovalUnconfirmed)
+		}
+		if groups, ok := clients[name]; ok {
+			t.alerts.raise(name, newAlert(ReasonClientsFailing,
+				"Requests from {clients} are failing on all instances while other clients succeed. "+
+					"Check those clients and their network.", "clients", strings.Join(groups, ", ")))
+		} else {
+			t.alerts.resolve(name, ReasonClientsFailing)
+		}
+	}
+}
+
+// propagation updates the alerts about clients that acknowledge withdrawals late.
+func (t *term) propagation() {
+	missed := t.p.cfg.Views.Missed()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name := range t.known {
+		if cause := missed[name]; cause != "" {
+			t.alerts.raise(name, newAlert(ReasonSlowPropagation,
+				"Clients are slow to acknowledge removed instances: {cause}.", "cause", cause))
+		} else {
+			t.alerts.resolve(name, ReasonSlowPropagation)
+		}
+	}
+}
+
+// event stores an event, unless the service is being deleted.
+func (t *term) event(name, text string) {
+	if t.lead.Lives(name) {
+		e := event.Event{Service: name, At: t.p.cfg.Now().UTC(), Kind: "alarm", Text: text}
+		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
+		t.records.Post(store.Write{Key: key, Any: true, Body: encode(e)})
+	}
+}
+
+// ServiceAlerts returns the active alerts of a service, most severe first.
+func (p *Plane) ServiceAlerts(name string) (out []alert.Alert) {
+	p.locked(func(t *term) { out = t.alerts.of(name) })
+	return out
+}
+
+// Alerts returns the active alerts about discovery as a whole.
+func (p *Plane) Alerts() (out []alert.Alert) {
+	p.locked(func(t *term) {
+		out = t.proberAlerts()
+		if d, err := t.archiver.Outage(); d >= time.Minute {
+			out = append(out, newAlert(ReasonBucketUnavailable,
+				"Cannot write to the bucket for {duration}: {error}. {pending}s of evidence is buffered, "+
+					"{dropped}s was dropped, and {transitions} transitions remain in the store. "+
+					"Check that the bucket is writable and has free space.",
+				"duration", d.Round(time.Second), "error", err, "transitions", t.records.Stored(),
+				"pending", t.archiver.Evidence.Pending(), "dropped", t.archiver.Evidence.Dropped()))
+		}
+		if cause, sheds := t.tempo.Sheds(); sheds {
+			out = append(out, newAlert(ReasonViewUpdatesDelayed,
+				"Additions and planned removals are delayed by up to {delay}: {cause}.",
+				"delay", t.tempo.Window(), "cause", cause))
+		}
+	})
+	return out
+}
+
+func (t *term) proberAlerts() (out []alert.Alert) {
+	const next = " Run `fairlead cluster probers`."
+	probers, unassigned := t.probes.Probers()
+	var names []string
+	for _, p := range probers {
+		switch {
+		case t.probes.AllUnreachable():
+			names = append(names, p.Name)
+		case p.Gone:
+			out = append(out, newAlert(ReasonProberUnreachable,
+				"Prober {prober} in zone {zone} has been unreachable for {duration}."+next,
+				"prober", p.Name, "zone", p.Zone, "duration", p.Silent.Round(time.Second)))
+		case !p.Suspect.IsZero():
+			out = append(out, newAlert(ReasonProberSuspect,
+				"Prober {prober} in zone {zone} may be faulty: {cause}."+next,
+				"prober", p.Name, "zone", p.Zone, "cause", p.Why))
+		}
+	}
+	if len(names) > 0 {
+		unknown := 0
+		for name := range t.known {
+			unknown += t.eval.Counts(name)[view.Unknown]
+		}
+		out = append(out, newAlert(ReasonAllProbersUnreachable,
+			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
+			"probers", strings.Join(names, ", "), "unknown", unknown, "total", t.reg.Len()))
+	}
+	if unassigned > 0 {
+		out = append(out, newAlert(ReasonProbersAtCapacity,
+			"{instances} instances are not probed because all probers are at capacity. Start more probers.",
+			"instances", unassigned))
+	}
+	return out
+}

@@ -1,0 +1,50 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// newArchiver connects the archiver to the term.
+func (t *term) newArchiver() *history.Archiver {
+	cfg := t.p.cfg
+	return &history.Archiver{
+		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: t.records,
+		Evidence: evidence.NewKeeper(cfg.Bucket, t.lead.Epoch().Incarnation),
+		Log:      t.log, Epoch: t.lead.Epoch, Now: cfg.Now, Orphans: t.orphans,
+		Tick: func() int64 {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			return t.eval.Now()
+		},
+		Registered: func(id string) bool {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			_, known := t.reg.Get(id)
+			return known
+		},
+	}
+}
+
+// orphans implements history.Archiver.Orphans.
+func (t *term) orphans(names []string) map[string][]store.Write {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	names = slices.AppendSeq(names, maps.Keys(t.contracts))
+	names = slices.AppendSeq(names, maps.Keys(t.governed))
+	out := map[string][]store.Write{}
+	for _, name := range names {
+		if !t.lead.Knows(name) && len(t.reg.Of(name)) == 0 {
+			for _, kind := range []string{KindContract, KindGovernance} {
+				out[name] = append(out[name], erase(store.Key{Kind: kind, Name: name}))
+			}
+		}
+	}
+	return out
+}
+
+func erase(k store.Key) store.Write { return store.Write{Key: k, Any: true, Delete: true} }

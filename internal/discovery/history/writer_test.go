@@ -1,0 +1,28 @@
+package history
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+)
+
+func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
+	r, living := NewWriter(nil, nil), func(id string) bool { return id == "lives" }
+	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", SealWith + 100: "gone"} {
+		r.note(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
+	}
+	names := func(now int64) (out []int64) {
+		for _, e := range r.beyond("s", now, living) {
+			out = append(out, e.tick)
+		}
+		return out
+	}
+	if got := names(SealAfter + 20); got != nil {
+		t.Errorf("before it is old %v is sealed", got)
+	}
+	if d := cmp.Diff([]int64{20, 30}, names(SealAfter+21)); d != "" { // and neither the last of one that lives, nor what is young
+		t.Error(d)
+	}
+}
