@@ -198,11 +198,10 @@ func TestNothingPanicsInItsHostsProcess(t *testing.T) {
 			}
 		})
 		defer closed(t, r)
-		broken := r.views.OnChange(func(*view.Service) { panic("who listens is broken") })
+		broken := r.Watch(func(*view.Service) { panic("who listens is broken") })
 		p.publish(payments(p.epoch, 2, in("a", "", 1000), in("b", "", 1000)))
 		time.Sleep(time.Second)
 		broken()
-		r.views.OnChange(r.see)
 		s := r.Status()
 		if s.Panics < 3 || told < 3 || !s.Connected || !strings.Contains(s.LastPanic, "is broken") || s.Services[0].Version.Counter != 2 {
 			t.Errorf("told %d times: %+v", told, s)

@@ -17,7 +17,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Resolver picks instances of services by the views that it holds, whatever
@@ -105,7 +108,9 @@ func (r *Resolver) start(dial []grpc.DialOption) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
 	panics := &r.views.Panics
-	r.views.Listen(r.see)
+	r.views.Watch.Attach(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
+		panics.Catch("applying a view", func() { r.see(v) })
+	}})
 	r.running.Go(func() { panics.Catch("loading views", r.views.LoadAll) }) // but for those that are asked for before
 	r.running.Go(func() { panics.Restart(ctx, "following the plane", func() { _ = r.views.Run(ctx) }) })
 	r.running.Go(func() { panics.Restart(ctx, "telling the observer", func() { r.observe(ctx) }) })
@@ -136,9 +141,7 @@ func (r *Resolver) Subscribe(services ...string) error {
 	if err := r.subscribe(services); err != nil {
 		return err
 	}
-	for _, s := range services {
-		r.views.Deliver(s)
-	}
+	r.views.Load(services...)
 	return nil
 }
 

@@ -56,7 +56,7 @@ func serveOurs(l net.Listener, z size) side {
 		}
 		return "", "", fmt.Errorf("no name")
 	}})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	p := &publisher{
 		s: s, began: time.Now(), target: map[string]*view.Service{}, published: map[string]*view.Service{}, touched: map[string]bool{}, urgent: make(chan struct{}, 1),
 	}
@@ -85,7 +85,7 @@ func (p *publisher) run() {
 		case <-tick.C:
 			began := time.Now()
 			p.publish(true)
-			load := p.s.Load()
+			load := p.s.Acks.Load()
 			load.Turn = time.Since(began)
 			p.mu.Lock()
 			p.pace.Step(load)
@@ -96,7 +96,7 @@ func (p *publisher) run() {
 			if !sheds {
 				window = 0
 			}
-			p.s.Shed(window, why)
+			p.s.Acks.Shed(window, why)
 		case <-p.urgent:
 			if gathered == nil {
 				gathered = time.After(gather - min(gather, time.Since(looked)))
@@ -141,7 +141,7 @@ func (p *publisher) publish(turn bool) {
 		p.counter++
 		next.Epoch, next.Version = epoch, view.Version{Incarnation: epoch.Incarnation, Epoch: epoch.Number, Counter: p.counter}
 		p.published[name] = &next
-		p.s.Publish(&next, nature)
+		p.s.Views.Publish(&next, nature)
 	}
 }
 
@@ -196,7 +196,7 @@ func (p *publisher) turn(name string, i int) (out bool) {
 // await looks at a service until all of it is acknowledged, and then at the next:
 // a look costs by the service's subscribers, and keeps the server from sending.
 func (p *publisher) await(z size) {
-	for p.s.Load().Subscribers != z.subscribers || p.waits() {
+	for p.s.Acks.Load().Subscribers != z.subscribers || p.waits() {
 		time.Sleep(100 * time.Millisecond)
 	}
 	for i := range z.services {
@@ -215,13 +215,13 @@ func (p *publisher) waits() bool {
 }
 
 func (p *publisher) current(name string) bool {
-	r, _ := p.s.Propagation(name)
-	t := p.s.Tally(name)
-	return t.GetSubscribers() == 0 || len(t.GetVersions()) == 1 && t.GetVersions()[0].GetCounter() == r.Published.Counter && t.GetVersions()[0].GetSubscribers() == t.GetSubscribers()
+	r, _ := p.s.Acks.Propagation(name)
+	t := p.s.Acks.Tally(name)
+	return t.Versions[slo.NumberOf(r.Published)] == t.Subscribers
 }
 
 func (p *publisher) acknowledged(k slo.Kind) int64 {
-	r, _ := p.s.Propagation(service(0))
+	r, _ := p.s.Acks.Propagation(service(0))
 	return int64(r.Latency[k].Count())
 }
 
@@ -287,7 +287,7 @@ type sum struct{ due, in int64 }
 // sums of the promises over all services, by the ledgers' histograms: those who
 // have acknowledged, and those of them in time.
 func (p *publisher) sums() (out [3]sum) {
-	for _, r := range p.s.Propagations() {
+	for _, r := range p.s.Acks.Propagations() {
 		for i, promise := range slo.Promises() {
 			h := r.Latency[promise.Kind]
 			out[i].due += int64(h.Count())

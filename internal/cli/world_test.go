@@ -24,6 +24,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	surface "github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -172,9 +174,9 @@ func newPlane(work string) (*plane, error) {
 		return nil, err
 	}
 	p.views = surface.New(surface.Config{})
-	p.views.Begin(p.Epoch())
+	p.views.Views.Begin(p.Epoch())
 	p.config = api.Config{
-		Store: p.store, Bucket: p.bucket, Hosts: hosts{p}, Gateways: gateways{}, Logs: p, Leader: p, Authority: p.authority, Discovery: p, Runtime: p, Registry: p, Views: p.views,
+		Store: p.store, Bucket: p.bucket, Hosts: hosts{p}, Gateways: gateways{}, Logs: p, Leader: p, Authority: p.authority, Discovery: p, Runtime: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
@@ -587,10 +589,16 @@ func (p *plane) do(args []string) error {
 	case "registered", "deregistered":
 		return p.awaitLease(args[1], args[0] == "registered")
 	case "publishes": // a view of a service with two endpoints, to these callers
-		p.views.Publish(p.view(args[1], args[2:]), viewdiff.Adds)
+		p.views.Views.Publish(p.view(args[1], args[2:]), viewdiff.Adds)
 		return nil
 	case "open":
 		return p.open()
 	}
 	return fmt.Errorf("plane does not know %q", args[0])
+}
+
+// viewStatus implements api.Views.
+type viewStatus struct {
+	*viewstream.Inspector
+	*acks.Tracker
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
@@ -28,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -49,7 +51,7 @@ func (c *controlRole) assemble() {
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return api.Coded(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
-		Relays: func() []string { return c.views.Doors().Relays },
+		Relays: func() []string { return c.views.Admission.Doors().Relays },
 		Admit: func(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
 			return c.deploy.AdmitHost(ctx, h, kept)
 		},
@@ -62,18 +64,21 @@ func (c *controlRole) assemble() {
 		Goodbye: func(ctx context.Context, name string) error { return c.deploy.GatewayGoodbye(ctx, name) },
 	})
 	refusals := newRefusals(c.p.ops.Registry())
+	watch := &viewwatch.Watch{Log: c.p.log.With("part", "views")}
+	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
+		Views: watch, Acks: tracker,
 		Refused: refusals.subscription, Floor: admission.Floor(c.plane.ReconnectFloor),
 		Peer: peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
 	})
 	c.views.SetRegion(c.plane.Region)
-	c.p.ops.Registry().MustRegister(c.views.Collector())
+	c.p.ops.Registry().MustRegister(c.views.Collector(), tracker.Collector())
 	leases := lease.New(lease.Config{
 		CheckPort: checkPort, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	c.discovery = engine.New(engine.Config{
 		Region: c.plane.Region,
-		Store:  c.store, Bucket: c.bucket, Views: c.views, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+		Store:  c.store, Bucket: c.bucket, Views: watch, Acks: tracker, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Lead) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.Snapshots()},
@@ -96,7 +101,7 @@ func (c *controlRole) assemble() {
 	c.drills = newDrills(c)
 	c.api = api.New(api.Config{
 		Drills: c.drills,
-		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.deploy, c.store, c.discovery}, Discovery: c.discovery, Views: c.views, Runtime: c.discovery, Registry: leases,
+		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.deploy, c.store, c.discovery}, Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Runtime: c.discovery, Registry: leases,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
 		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
@@ -246,4 +251,10 @@ func alertMessages(alerts []alert.Alert) (out []string) {
 		out = append(out, a.Message)
 	}
 	return out
+}
+
+// viewStatus implements api.Views.
+type viewStatus struct {
+	*viewstream.Inspector
+	*acks.Tracker
 }

@@ -48,7 +48,7 @@ func (d *drills) now() time.Duration { return time.Since(d.began) }
 
 // there is everybody who is connected.
 func (d *drills) there() (all []drill.Seen) {
-	for _, s := range d.c.views.Subscribers() {
+	for _, s := range d.c.views.Inspector.Subscribers() {
 		if s.Connected {
 			x := drill.Seen{Role: s.Role, Name: s.Name, Session: s.Session}
 			if s.Away != nil {
@@ -78,10 +78,10 @@ func (d *drills) table() []routing.Standing {
 	ctx, cancel := context.WithTimeout(context.Background(), tableWithin)
 	defer cancel()
 	var published []string
-	for _, r := range d.c.views.Propagations() {
+	for _, r := range d.c.views.Acks.Propagations() {
 		published = append(published, r.Service)
 	}
-	return d.c.deploy.Standings(published, func(of string) routing.Holding { return d.c.views.Holding(ctx, of, viewstream.MostRows) })
+	return d.c.deploy.Standings(published, func(of string) routing.Holding { return d.c.views.Inspector.Holding(ctx, of, viewstream.MostRows) })
 }
 
 // may says whether one may begin now.
@@ -123,7 +123,7 @@ func (d *drills) Start(ctx context.Context, length time.Duration) error {
 		return err
 	}
 	next := drill.Begin(newID(), length, d.there(), table, d.now())
-	next.Floor = d.c.views.Doors().Floor
+	next.Floor = d.c.views.Admission.Doors().Floor
 	at := time.Now().UTC()
 	if err := d.record(ctx, next, at); err != nil {
 		return fmt.Errorf("cannot record the drill, and it does not begin: %w", err)

@@ -18,7 +18,7 @@ import (
 // runDiscovery is the leader task that runs the discovery engine and stores subscriber counts.
 func (c *controlRole) runDiscovery(ctx context.Context, l *leader.Term) {
 	known := c.recall(ctx)
-	c.views.Remember(known.Subscribers, known.Services)
+	c.views.Admission.Remember(known.Subscribers, known.Services)
 	var remembering sync.WaitGroup
 	defer remembering.Wait()
 	remembering.Go(func() { c.remember(ctx, l, known) })
@@ -61,7 +61,7 @@ const rememberEvery = 2 * time.Second
 func (c *controlRole) remember(ctx context.Context, l *leader.Term, written population) {
 	floor := admission.Floor(c.plane.ReconnectFloor)
 	for sleep(ctx, rememberEvery) {
-		now := population{Subscribers: c.views.Population(), Services: c.views.SessionCounts()}
+		now := population{Subscribers: c.views.Admission.Population(), Services: c.views.Acks.SessionCounts()}
 		limit := floor.Limit(written.Subscribers)
 		if maps.Equal(now.Services, written.Services) && 20*abs(floor.Limit(now.Subscribers)-limit) < limit {
 			continue

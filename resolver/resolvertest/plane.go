@@ -158,7 +158,7 @@ func (p *Plane) publishLocked(s *view.Service) {
 	v := *s
 	v.Epoch = p.epoch
 	v.Version = view.Version{Incarnation: p.epoch.Incarnation, Epoch: p.epoch.Number, Counter: p.counter}
-	p.running.views.Publish(&v, viewdiff.Withdraws)
+	p.running.views.Views.Publish(&v, viewdiff.Withdraws)
 }
 
 // Stop kills the plane: its streams break, and nothing listens at its address.
@@ -207,7 +207,7 @@ type server struct {
 
 func (p *Plane) serve(l net.Listener) *server {
 	s := &server{views: viewstream.New(viewstream.Config{Peer: peerOf, Unlimited: true})}
-	s.views.Begin(p.epoch)
+	s.views.Views.Begin(p.epoch)
 	g := grpc.NewServer(grpc.Creds(p.tls))
 	s.views.Register(g)
 	pb.RegisterEvidenceServiceServer(g, &evidence{p: p})

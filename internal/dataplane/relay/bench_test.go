@@ -83,11 +83,11 @@ func BenchmarkMemory(b *testing.B) {
 	for b.Loop() {
 		own := subscribed(b, n, func(g *grpc.Server) { pb.RegisterSubscriptionServiceServer(g, bare{}) }, func() bool { return true })
 		s := viewstream.New(viewstream.Config{Peer: who, Unlimited: true})
-		s.Begin(first)
+		s.Views.Begin(first)
 		for i := range 450 {
-			s.Publish(published(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
+			s.Views.Publish(published(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
 		}
-		all := subscribed(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Holders("s000")) > 0 })
+		all := subscribed(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Inspector.Holders("s000")) > 0 })
 		b.ReportMetric((all-own)/n, "B/subscriber")
 		b.ReportMetric(own/n, "B/transport")
 	}

@@ -56,13 +56,13 @@ func TestTwoThousandSubscribersReconnectForReal(t *testing.T) {
 	const n, times = 2000, 100
 	clock := fast(times)
 	s := viewstream.New(viewstream.Config{Peer: who, Clock: clock, Floor: 50})
-	s.Begin(first)
+	s.Views.Begin(first)
 	held := published(first, "a", 1, 20)
-	s.Publish(held, viewdiff.Adds)
-	s.Remember(n, nil)
+	s.Views.Publish(held, viewdiff.Adds)
+	s.Admission.Remember(n, nil)
 	at, _ := listening(t, "", func(g *grpc.Server) { s.Register(g) })
 	conns := connections(t, n/100, at, "caller")
-	limit := s.Doors().Share
+	limit := s.Admission.Doors().Share
 	if limit != n/20 {
 		t.Fatalf("%d are admitted in ten seconds", limit)
 	}
@@ -100,7 +100,7 @@ func TestTwoThousandSubscribersReconnectForReal(t *testing.T) {
 	if least := admission.Window * (n/time.Duration(limit) - 1); took < least {
 		t.Errorf("all are back after %s: the cap explains no less than %s", took, least)
 	}
-	if in, _ := s.Admissions(); in[0]+in[1] != n {
+	if in, _ := s.Admission.Counts(); in[0]+in[1] != n {
 		t.Errorf("%d were let in", in[0]+in[1])
 	}
 	if refused.Load() > 6*n {
@@ -134,7 +134,7 @@ func TestANewLeaderWithNothingChangedCostsUnder100BytesASubscriber(t *testing.T)
 	led := old
 	led.Number, led.Nonce = 42, "90ab12cd34ef5678"
 	c := controlling(t, "", old)
-	c.Publish(published(old, "payments", 8123, 300), viewdiff.Adds)
+	c.Views.Publish(published(old, "payments", 8123, 300), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	w := &counted{}
 	conn, err := grpc.NewClient(r.address, append(dial("caller", "x"), grpc.WithStatsHandler(w))...)
@@ -159,8 +159,8 @@ func TestANewLeaderWithNothingChangedCostsUnder100BytesASubscriber(t *testing.T)
 		t.Fatal(err)
 	}
 	before := w.in.Load()
-	c.Begin(led)
-	c.Publish(published(led, "payments", 7, 300), viewdiff.Adds)
+	c.Views.Begin(led)
+	c.Views.Publish(published(led, "payments", 7, 300), viewdiff.Adds)
 	next := x.change()
 	bytes := w.in.Load() - before
 	if next.To.Epoch != led.Number || next.Full() || len(next.Put)+len(next.Gone) > 0 {

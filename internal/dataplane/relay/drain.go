@@ -25,7 +25,7 @@ func (r *Relay) Drain(ctx context.Context) {
 	r.draining = true
 	r.mu.Unlock()
 	notify.Signal(r.say) // control names this relay to nobody any more
-	d := r.server.Doors()
+	d := r.server.Admission.Doors()
 	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
 	n := r.server.Connected()
 	over := drainTime(n, d.Share, len(others), left(ctx))

@@ -35,7 +35,7 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 	}
 	c := controlling(t, "", first)
 	c.SetRegion("eu")
-	c.Publish(v, viewdiff.Adds)
+	c.Views.Publish(v, viewdiff.Adds)
 	relayDir, clientDir := t.TempDir(), t.TempDir()
 	r := relaying(t, relayDir, c.address)
 	check("full view", clientDir, r.address)
@@ -47,7 +47,7 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 	next.Unrecognized += "\xa8\x06\x01"
 	viewdiff.Seal(&next, v)
 	v, want = &next, wire.ChangeProto(viewdiff.NewChange(nil, &next), first)
-	c.Publish(v, viewdiff.Adds)
+	c.Views.Publish(v, viewdiff.Adds)
 	check("change to unrecognized fields only", clientDir, r.address)
 
 	c.stop()
@@ -59,7 +59,7 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 func TestRelay_CoalescedChangeKeepsRemovalReasons(t *testing.T) {
 	c := controlling(t, "", first)
 	base := published(first, "a", 1, 3)
-	c.Publish(base, viewdiff.Adds)
+	c.Views.Publish(base, viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})
@@ -68,8 +68,8 @@ func TestRelay_CoalescedChangeKeepsRemovalReasons(t *testing.T) {
 	want := []view.Removal{{ID: "a0001", Reason: view.RemovedBySource}, {ID: "a0002", Reason: view.RemovedByPlan}}
 	two, three := published(first, "a", 2, 2), published(first, "a", 3, 1)
 	two.Removed, three.Removed = want[1:], want[:1]
-	c.Publish(two, viewdiff.Removes)
-	c.Publish(three, viewdiff.Withdraws)
+	c.Views.Publish(two, viewdiff.Removes)
+	c.Views.Publish(three, viewdiff.Withdraws)
 	until(t, "the last view", func() bool { return x.holds("a", first, 3) })
 	for _, address := range []string{c.address, r.address} {
 		if got := rawly(t, address, "y", base, three.Version).Gone; !slices.Equal(got, want) {

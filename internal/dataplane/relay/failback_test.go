@@ -18,7 +18,7 @@ func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 		network := &wires{at: map[string]*bufconn.Listener{}, floor: 50}
 		c := network.controlling(t, "control", first)
 		r := network.relaying(t, "relay", t.TempDir(), c.address)
-		until(t, "control knows the relay", func() bool { return len(c.Doors().Relays) == 1 })
+		until(t, "control knows the relay", func() bool { return len(c.Admission.Doors().Relays) == 1 })
 
 		var leader atomic.Value
 		leader.Store("")

@@ -15,13 +15,13 @@ import (
 func TestMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
 	c := controlling(t, "", first)
 	held := published(first, "a", 1, 50)
-	c.Publish(held, viewdiff.Adds)
+	c.Views.Publish(held, viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	warm := calling(t, "warm", t.TempDir(), 0, r.address)
 	warm.Want([]string{"a"})
 	until(t, "a view", func() bool { return warm.holds("a", first, 1) })
-	c.Remember(40_000_000, nil) // whose share is no hindrance here
-	until(t, "it is told its share", func() bool { return r.Server().Doors().Share > 100_000 })
+	c.Admission.Remember(40_000_000, nil) // whose share is no hindrance here
+	until(t, "it is told its share", func() bool { return r.Server().Admission.Doors().Share > 100_000 })
 	conns := connections(t, 4, r.address, "caller")
 	reconnect := func(n int) {
 		var all sync.WaitGroup

@@ -43,13 +43,13 @@ func (m Metrics) Collect(ch chan<- prometheus.Metric) {
 	}
 	r := m.r
 	gauge(subscribersDesc, float64(r.server.Connected()))
-	gauge(shareDesc, float64(r.server.Doors().Share))
+	gauge(shareDesc, float64(r.server.Admission.Doors().Share))
 	gauge(ageDesc, r.held.Age().Seconds())
 	r.mu.Lock()
 	wanted := len(r.wanted)
 	r.mu.Unlock()
 	gauge(viewsDesc, float64(wanted))
-	in, refused := r.server.Admissions()
+	in, refused := r.server.Admission.Counts()
 	for c, class := range []string{"first", "rest"} {
 		count(admittedDesc, in[c], class, "admitted")
 		count(admittedDesc, refused[c], class, "refused")

@@ -31,7 +31,7 @@ type state struct {
 // Welcomed begins the epoch for subscribers too.
 func (r *Relay) Welcomed(e view.Epoch, region string) {
 	r.server.SetRegion(region)
-	r.server.Begin(e)
+	r.server.Views.Begin(e)
 }
 
 // Told passes a view on.
@@ -39,7 +39,7 @@ func (r *Relay) Told(v *view.Service, c viewdiff.Change) { r.publish(v, c.Nature
 
 func (r *Relay) publish(v *view.Service, n viewdiff.ChangeKind) {
 	r.fan.see(v)
-	r.server.Publish(v, n)
+	r.server.Views.Publish(v, n)
 }
 
 // Heard takes what control says beside views.
@@ -67,10 +67,10 @@ func (r *Relay) doors(p *pb.Doors) {
 		return
 	}
 	d := viewstream.Doors{Relays: p.GetRelays(), Population: int(p.GetPopulation()), Share: int(p.GetShare()), Floor: admission.Floor(p.GetFloor())}
-	if d.Equal(r.server.Doors()) {
+	if d.Equal(r.server.Admission.Doors()) {
 		return
 	}
-	r.server.SetDoors(d)
+	r.server.Admission.SetDoors(d)
 	r.keepDoors(d)
 }
 
@@ -92,10 +92,10 @@ func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
 	wanted, draining := r.takeRoster(first)
 	if first {
 		r.told, r.tallied = state{tallies: map[string]*pb.ServiceTally{}}, time.Time{}
-		r.server.ResetTallies()
+		r.server.Acks.ResetReports()
 	}
 	if wanted != nil {
-		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Roster(wanted)}}
+		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Inspector.Roster(wanted)}}
 	}
 	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.Connected())}
 	if draining {
@@ -131,7 +131,7 @@ func (r *Relay) tally() *pb.SubscribeRequest {
 	}
 	r.tallied = now
 	m := &pb.RelayTally{}
-	for _, t := range r.server.Tallies() {
+	for _, t := range r.server.Inspector.Tallies() {
 		before := cmp.Or(r.told.tallies[t.GetService()], &pb.ServiceTally{Service: t.GetService()})
 		if proto.Equal(before, t) {
 			continue
@@ -142,7 +142,7 @@ func (r *Relay) tally() *pb.SubscribeRequest {
 		}
 		m.Services = append(m.Services, t)
 	}
-	if until := r.server.DeferredUntil(); until.After(now) && until.After(r.told.deferredUntil) {
+	if until := r.server.Acks.DeferredUntil(); until.After(now) && until.After(r.told.deferredUntil) {
 		r.told.deferredUntil, m.DeferredFor = until, durationpb.New(until.Sub(now))
 	}
 	if len(m.Services) == 0 && m.DeferredFor == nil {

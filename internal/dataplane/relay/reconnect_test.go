@@ -27,7 +27,7 @@ type region struct {
 func newRegion(t *testing.T, floor, relays, clients int) *region {
 	r := &region{net: &wires{at: map[string]*bufconn.Listener{}, floor: floor}}
 	r.control = r.net.controlling(t, "control", first)
-	r.control.Publish(published(first, "a", 1, 2), viewdiff.Adds)
+	r.control.Views.Publish(published(first, "a", 1, 2), viewdiff.Adds)
 	for i := range relays {
 		r.relays = append(r.relays, r.net.relaying(t, fmt.Sprint("relay-", i), t.TempDir(), "control"))
 	}
@@ -75,9 +75,9 @@ func (r *region) stale(e view.Epoch, counter uint64) int {
 // the test if the stop is allowed while a client is stale, or is delayed after none is.
 func (r *region) withdraw(t *testing.T, e view.Epoch) time.Duration {
 	t.Helper()
-	r.control.Publish(published(e, "a", 2, 1), viewdiff.Withdraws)
+	r.control.Views.Publish(published(e, "a", 2, 1), viewdiff.Withdraws)
 	began, lastStale := time.Now(), time.Now()
-	for !r.control.MayPick("a", []string{"a0001"}).Nobody() {
+	for !r.control.Acks.MayPick("a", []string{"a0001"}).Nobody() {
 		if r.stale(e, 2) > 0 {
 			lastStale = time.Now()
 		}
@@ -110,7 +110,7 @@ func TestReconnect_ClientsOfDeadRelayCountAsStale(t *testing.T) {
 			r.addClient(t)
 		}
 		r.withdraw(t, first)
-		report, _ := r.control.Propagation("a")
+		report, _ := r.control.Acks.Propagation("a")
 		if p := report.Promises[0]; !p.Missed() || p.Due < 60 {
 			t.Errorf("%d of %d acknowledgements were in time, want a missed objective over all clients", p.InTime, p.Due)
 		}
@@ -132,11 +132,11 @@ func TestReconnect_NewLeaderWaitsForPreviousSubscribers(t *testing.T) {
 	for relays := range 2 {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 10, relays, 40)
-			population, sessions := r.control.Population(), r.control.SessionCounts()
+			population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
 			r.control.stop()
 			r.control = r.net.controlling(t, "control", second)
-			r.control.Remember(population, sessions)
-			if p := r.control.MayPick("other", []string{"x"}); !p.Nobody() {
+			r.control.Admission.Remember(population, sessions)
+			if p := r.control.Acks.MayPick("other", []string{"x"}); !p.Nobody() {
 				t.Errorf("a service without subscribers waits for %s", p.Text())
 			}
 			r.withdraw(t, second)
@@ -149,12 +149,12 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 0, relays, 1)
 			r.crashClient(t, address)
-			r.control.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
+			r.control.Views.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
 			for _, want := range []int{1, 0} {
 				time.Sleep(10 * time.Second)
-				missed := r.control.Missed()
-				report, _ := r.control.Propagation("a")
-				p := r.control.MayPick("a", []string{"a0001"})
+				missed := r.control.Acks.Missed()
+				report, _ := r.control.Acks.Propagation("a")
+				p := r.control.Acks.MayPick("a", []string{"a0001"})
 				if report.Disconnected != want || p.Callers != want || len(missed) != want {
 					t.Errorf("at %s: %d disconnected, %d awaited, alerts %q; want %d of each",
 						address, report.Disconnected, p.Callers, missed, want)
@@ -169,9 +169,9 @@ func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 		r := newRegion(t, 15, 2, 60)
 		r.relays[0].stop()
 		r.withdraw(t, first)
-		r.control.Missed() // called by every discovery tick
+		r.control.Acks.Missed() // called by every discovery tick
 		r.crashClient(t, "control")
-		if report, _ := r.control.Propagation("a"); report.Disconnected != 1 || report.ExpectedWithin > 30*time.Second {
+		if report, _ := r.control.Acks.Propagation("a"); report.Disconnected != 1 || report.ExpectedWithin > 30*time.Second {
 			t.Errorf("%d clients are awaited for %s, want 1 for at most 30s", report.Disconnected, report.ExpectedWithin)
 		}
 	})
@@ -181,10 +181,10 @@ func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 func TestReconnect_DeferredClientsCountUntilAdmitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRegion(t, 10, 0, 12)
-		population, sessions := r.control.Population(), r.control.SessionCounts()
+		population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
 		r.control.stop()
 		r.control = r.net.controlling(t, "control", second)
-		r.control.Remember(population, sessions)
+		r.control.Admission.Remember(population, sessions)
 		for i := range 60 {
 			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", viewclient.RelaysFirst, "control").Want([]string{"b"})
 		}
@@ -197,12 +197,12 @@ func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 1, relays, 0)
 			r.crashClient(t, address)
-			r.control.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
+			r.control.Views.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
 			expect := func(after time.Duration, want int) {
 				t.Helper()
 				time.Sleep(after)
-				r.control.Missed() // called by every discovery tick
-				if got := r.control.MayPick("a", []string{"a0001"}).Callers; got != want {
+				r.control.Acks.Missed() // called by every discovery tick
+				if got := r.control.Acks.MayPick("a", []string{"a0001"}).Callers; got != want {
 					t.Errorf("at %s: %d clients are awaited, want %d", address, got, want)
 				}
 			}

@@ -129,7 +129,7 @@ func (c *Config) fill() {
 
 // restore serves what is on disk.
 func (r *Relay) restore() {
-	r.server.SetDoors(r.loadDoors())
+	r.server.Admission.SetDoors(r.loadDoors())
 	e := r.held.Epoch()
 	if e.Zero() {
 		return
@@ -293,7 +293,7 @@ func (r *Relay) drop() {
 	r.mu.Unlock()
 	r.held.Drop(gone...)
 	for _, s := range gone {
-		r.server.Forget(s)
+		r.server.Views.Forget(s)
 		r.fan.forget(s)
 	}
 }

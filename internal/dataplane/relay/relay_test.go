@@ -120,7 +120,7 @@ func (w *wires) controlling(t testing.TB, address string, e view.Epoch) *control
 		cfg.Floor = admission.Floor(w.floor)
 	}
 	c := &control{Server: viewstream.New(cfg), merged: make(chan *pb.ReportMergedRequest, 100)}
-	c.Begin(e)
+	c.Views.Begin(e)
 	c.address, c.stop = w.listening(t, address, func(g *grpc.Server) {
 		c.Register(g)
 		ingest.New(ingest.Config{
@@ -237,7 +237,7 @@ func (c *caller) holds(service string, e view.Epoch, counter uint64) bool {
 
 func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 7, 3), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a", "b"})
@@ -245,11 +245,11 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 	if got, want := viewdiff.DigestOf(x.View("a")), viewdiff.DigestOf(published(first, "a", 7, 3)); got != want {
 		t.Error("its content is another")
 	}
-	c.Publish(published(first, "a", 8, 2), viewdiff.Withdraws)
-	c.Publish(published(first, "b", 9, 1), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 8, 2), viewdiff.Withdraws)
+	c.Views.Publish(published(first, "b", 9, 1), viewdiff.Adds)
 	until(t, "changes by the relay", func() bool { return x.holds("a", first, 8) && x.holds("b", first, 9) })
-	c.Begin(second)
-	c.Publish(published(second, "a", 1, 2), viewdiff.Adds)
+	c.Views.Begin(second)
+	c.Views.Publish(published(second, "a", 1, 2), viewdiff.Adds)
 	until(t, "a new leader's number by the relay", func() bool { return x.holds("a", second, 1) })
 	if x.Status().Connected && x.View("b").Version.Epoch != 1 {
 		t.Errorf("a view that the new leader has not published yet is %s", x.View("b").Version)
@@ -262,7 +262,7 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T) {
 	folder := t.TempDir()
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 7, 3), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, folder, c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})
@@ -281,13 +281,13 @@ func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T)
 	until(t, "a view from the relay's disk", func() bool { return y.holds("a", first, 7) })
 	until(t, "it says how old it is", func() bool { return y.Status().Connected && y.Status().Age > time.Second })
 	c = controlling(t, c.address, second)
-	c.Publish(published(second, "a", 1, 4), viewdiff.Adds)
+	c.Views.Publish(published(second, "a", 1, 4), viewdiff.Adds)
 	until(t, "control is back", func() bool { return y.holds("a", second, 1) && y.Status().Age < time.Second })
 }
 
 func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 200), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 1, 200), viewdiff.Adds)
 	one, two := relaying(t, t.TempDir(), c.address), relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, c.address)
 	x.Want([]string{"a"})
@@ -303,7 +303,7 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	held := published(first, "a", 1, 200)
 	for i, at := range []string{one.address, two.address, c.address, one.address} {
 		next := published(first, "a", uint64(i+2), 201+i)
-		c.Publish(next, viewdiff.Adds)
+		c.Views.Publish(next, viewdiff.Adds)
 		for _, w := range warm { // a relay that was late would have passed one over
 			until(t, "each relay holds the next", func() bool { return w.holds("a", first, next.Version.Counter) })
 		}
@@ -321,7 +321,7 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 
 func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 2), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 1, 2), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})

@@ -53,7 +53,7 @@ func (w *withdrawals) publish(c *control) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.at = append(w.at, time.Now())
-	c.Publish(published(first, "a", uint64(len(w.at)), 20+len(w.at)%10), viewdiff.Withdraws)
+	c.Views.Publish(published(first, "a", uint64(len(w.at)), 20+len(w.at)%10), viewdiff.Withdraws)
 }
 
 func (w *withdrawals) look(by *watched, now time.Time) {
@@ -86,7 +86,7 @@ func testReplacement(t *testing.T) {
 	for i := range 3 {
 		all = append(all, by.relaying(t, fmt.Sprint("relay-", i), t.TempDir(), c.address))
 	}
-	until(t, "control knows the relays", func() bool { return len(c.Doors().Relays) == len(all) })
+	until(t, "control knows the relays", func() bool { return len(c.Admission.Doors().Relays) == len(all) })
 	var callers []*watched
 	for i := range n { // in memory alone: disks know no virtual time
 		x := by.calling(t, fmt.Sprint("c", i), "/dev/null/is no folder", viewclient.RelaysFirst, c.address)
@@ -128,7 +128,7 @@ func testReplacement(t *testing.T) {
 		took := time.Since(began)
 		r.stop()
 		all[i] = by.relaying(t, r.address, r.folder, c.address)
-		until(t, "the relay is back", func() bool { return len(c.Doors().Relays) == len(all) })
+		until(t, "the relay is back", func() bool { return len(c.Admission.Doors().Relays) == len(all) })
 		until(t, "all callers have streams", func() bool {
 			return !slices.ContainsFunc(callers, func(x *watched) bool { return !x.c.Connected() })
 		})
@@ -151,7 +151,7 @@ func testReplacement(t *testing.T) {
 
 func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 3), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	good := calling(t, "good", t.TempDir(), viewclient.RelaysNever, r.address)
 	good.Want([]string{"a"})
@@ -190,13 +190,13 @@ func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 	for n := uint64(2); n <= 30; n++ {
 		v := published(first, "a", n, 3)
 		v.Endpoints[0].Zone = fmt.Sprint(n, strings.Repeat(" ", 100<<10))
-		c.Publish(v, viewdiff.Withdraws)
+		c.Views.Publish(v, viewdiff.Withdraws)
 		until(t, "who behaves has the change", func() bool { v := good.View("a"); return v.Version.Counter >= n })
 	}
 	if d := silent.change(); d.To.Counter < 2 {
 		t.Errorf("who acknowledges nothing is sent %s", d.To)
 	}
-	c.Publish(published(first, "a", 41, 4), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 41, 4), viewdiff.Adds)
 	if d := ahead.change(); d.To.Counter != 41 || !d.Full() {
 		t.Errorf("who says that it holds what never was is sent %s", d.To)
 	}

@@ -44,7 +44,7 @@ func unserved(n int, prefix string) (names []string) {
 func serving(t *testing.T) (*control, *running) {
 	t.Helper()
 	c := controlling(t, "", first)
-	c.Publish(published(first, "a", 1, 1), viewdiff.Adds)
+	c.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.Want([]string{"a"})
@@ -62,7 +62,7 @@ func TestNamesThatNobodyServesFillNoRelay(t *testing.T) {
 		}
 		greedy.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Drop: names}}})
 	}
-	c.Publish(published(first, "b", 2, 1), viewdiff.Adds)
+	c.Views.Publish(published(first, "b", 2, 1), viewdiff.Adds)
 	if no := streaming(t, r.address, "caller", "other", nil).ask("b"); no != nil {
 		t.Errorf("another is told %v", no)
 	}
@@ -71,7 +71,7 @@ func TestNamesThatNobodyServesFillNoRelay(t *testing.T) {
 
 func TestARelayThatIsFullSaysWhenToAskAgainAndHasRoomWhenSomebodyHasLeft(t *testing.T) {
 	c, r := serving(t)
-	c.Publish(published(first, "b", 2, 1), viewdiff.Adds)
+	c.Views.Publish(published(first, "b", 2, 1), viewdiff.Adds)
 	var crowd []*stream
 	for i := range relay.MostServices/viewstream.MostServices + 1 {
 		s := streaming(t, r.address, "caller", fmt.Sprint("c", i), nil)

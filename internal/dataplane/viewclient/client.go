@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"maps"
 	mathrand "math/rand/v2"
 	"os"
 	"slices"
@@ -21,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/panics"
@@ -92,7 +94,10 @@ type Client struct {
 	running atomic.Bool
 	lock    folderLock // the keeper's own
 
-	delivery sync.Mutex // one view is told at a time
+	// Watch carries the guarded views. A view is acknowledged once all consumers have processed it.
+	// Views cached on disk appear after Load or LoadAll.
+	Watch    viewwatch.Watch
+	delivery sync.Mutex // orders updates to Watch; taken before mu
 
 	mu        sync.Mutex
 	wanted    map[string]bool // nil: nobody said yet
@@ -101,7 +106,6 @@ type Client struct {
 	keptMarks int             // of marks, how many heeds are on disk
 	heeds     int             // how often marks changed
 	gone      map[string]bool // :: service → its file is to be removed
-	hook      *func(*view.Service)
 	keepErr   error
 	refusals  uint64 // views that were not taken
 	connected string
@@ -186,13 +190,8 @@ func (c *Config) fill() {
 // View to pick a service's instances by; nil where none is held. It never waits
 // for the plane.
 func (h *Client) View(service string) *view.Service {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if x := h.held[service]; x != nil {
-		h.wakeLocked(service, x)
-		return x.held.Serving()
-	}
-	return nil
+	_, held := h.newest(service)
+	return held.Serving()
 }
 
 // Has says whether something is held of a service.
@@ -209,6 +208,8 @@ func (x *holding) bare() bool { return x.held == nil && x.asleep == nil }
 // Want says which services' views are to be held; those of others are dropped,
 // from disk too. Until it was called, what is on disk is held.
 func (h *Client) Want(services []string) {
+	var dropped []string
+	defer func() { h.Load(dropped...) }() // after unlocking
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	wanted := make(map[string]bool, len(services))
@@ -217,6 +218,7 @@ func (h *Client) Want(services []string) {
 	}
 	for s := range h.held {
 		if !wanted[s] {
+			dropped = append(dropped, s)
 			h.dropLocked(s)
 		}
 	}
@@ -232,6 +234,7 @@ func (h *Client) Add(services ...string) {
 
 // Drop has services' views held no more; they are removed from disk too.
 func (h *Client) Drop(services ...string) {
+	defer h.Load(services...) // after unlocking
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range services {
@@ -278,71 +281,60 @@ func (h *Client) dropLocked(service string) {
 	}
 }
 
-// OnChange has f called with each view that is held, and then with each that
-// comes into force, one at a time, before it is acknowledged. cancel ends the
-// calls, but for one under way.
+// OnChange subscribes f to Watch, and returns once f has processed the cached views. cancel does
+// not wait for a call in progress.
 func (h *Client) OnChange(f func(*view.Service)) (cancel func()) {
-	cancel = h.Listen(f)
+	q := h.Watch.Subscribe(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
+		h.Panics.Catch("applying a view", func() { f(v) })
+	}})
 	h.LoadAll()
-	return cancel
+	q.AwaitInitial()
+	return q.Close
 }
 
-// Listen is OnChange without what is held already.
-func (h *Client) Listen(f func(*view.Service)) (cancel func()) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.hook = &f
-	return func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		if h.hook == &f {
-			h.hook = nil
-		}
-	}
-}
-
-// LoadAll tells who listens of all that is held.
+// LoadAll calls Load for every cached service.
 func (h *Client) LoadAll() {
 	h.mu.Lock()
-	names := make([]string, 0, len(h.held))
-	for name := range h.held {
-		names = append(names, name)
-	}
+	services := slices.Sorted(maps.Keys(h.held))
 	h.mu.Unlock()
-	slices.Sort(names)
-	for _, name := range names {
-		h.Deliver(name)
+	h.Load(services...)
+}
+
+// Load publishes the cached views of services to Watch, and removes those that have none.
+func (h *Client) Load(services ...string) {
+	for _, service := range services {
+		h.deliver(service, viewdiff.Adds)
 	}
 }
 
-// Deliver tells who listens of a service's newest view.
-func (h *Client) Deliver(service string) {
+func (h *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	h.delivery.Lock()
 	defer h.delivery.Unlock()
-	x, held, hook := h.newest(service)
+	x, held := h.newest(service)
 	if held == nil {
+		h.Watch.Forget(service)
 		return
 	}
-	if hook != nil {
-		h.Panics.Catch("telling of a view", func() { (*hook)(held.Serving()) })
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	x.applied = held
-	h.changed.Notify()
-	notify.Signal(h.ack)
-	notify.Signal(h.dirty)
+	notify.Signal(h.dirty) // a slow consumer does not delay persistence
+	h.Watch.Deliver(held.Serving(), kind, func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		x.applied = held
+		h.changed.Notify()
+		notify.Signal(h.ack)
+	})
 }
 
-// newest is what is held of a service, and who listens.
-func (h *Client) newest(service string) (x *holding, held *viewcache.HeldService, hook *func(*view.Service)) {
+// newest returns a service's cache entry and its current view, decoding it on first use.
+func (h *Client) newest(service string) (*holding, *viewcache.HeldService) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if x = h.held[service]; x == nil {
-		return nil, nil, nil
+	x := h.held[service]
+	if x == nil {
+		return nil, nil
 	}
 	h.wakeLocked(service, x)
-	return x, x.held, h.hook
+	return x, x.held
 }
 
 // Run subscribes and keeps what comes, until ctx ends. It cannot be called twice
@@ -396,7 +388,7 @@ func (h *Client) take(c viewdiff.Change) error {
 	if h.cfg.Passer != nil {
 		h.cfg.Passer.Told(told, c)
 	}
-	h.Deliver(c.Service)
+	h.deliver(c.Service, c.Nature)
 	return nil
 }
 

@@ -46,7 +46,7 @@ func publishing(t *testing.T, address string, e view.Epoch) *plane {
 		name, err := nameOf(ctx)
 		return "gateway", name, err
 	}})
-	p.Begin(e)
+	p.Views.Begin(e)
 	g := grpc.NewServer()
 	p.Register(g)
 	done := make(chan error, 1)
@@ -144,14 +144,14 @@ func untilViews(t *testing.T, h *viewclient.Client, want ...string) {
 func TestTheViewsOfWhatIsWantedAreHeldKeptAndAcknowledged(t *testing.T) {
 	folder := t.TempDir()
 	p := publishing(t, "", leader)
-	p.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
-	p.Publish(seen(leader, "b", 2, 1, 0), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "b", 2, 1, 0), viewdiff.Adds)
 	h := openViews(t, viewsConfig(folder, p.address))
 	runViews(t, h)
 	h.Want([]string{"a", "c"})
 	untilViews(t, h, "a 1/1 3 of 3 stream kept", "c")
-	p.Publish(seen(leader, "a", 3, 2, 1), viewdiff.Withdraws)
-	p.Publish(seen(leader, "c", 4, 1, 0), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "a", 3, 2, 1), viewdiff.Withdraws)
+	p.Views.Publish(seen(leader, "c", 4, 1, 0), viewdiff.Adds)
 	untilViews(t, h, "a 1/3 2 of 3 stream kept", "c 1/4 1 of 1 stream kept")
 	h.Want([]string{"b", "c"})
 	untilViews(t, h, "b 1/2 1 of 1 stream kept", "c 1/4 1 of 1 stream kept")
@@ -162,14 +162,14 @@ func TestTheViewsOfWhatIsWantedAreHeldKeptAndAcknowledged(t *testing.T) {
 		}
 		time.Sleep(time.Millisecond)
 	}
-	if len(p.Holders("a")) != 0 {
+	if len(p.Inspector.Holders("a")) != 0 {
 		t.Error("what is wanted no more is subscribed to")
 	}
 }
 
 func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
 	p := publishing(t, "", leader)
-	p.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
 	h := openViews(t, viewsConfig(t.TempDir(), p.address))
 	told, goOn := make(chan uint64), make(chan struct{})
 	defer h.OnChange(func(s *view.Service) {
@@ -181,12 +181,12 @@ func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
 	if n := <-told; n != 1 {
 		t.Fatalf("told of %d", n)
 	}
-	if got := p.Holders("a"); len(got) != 1 || !got[0].Version.Zero() {
+	if got := p.Inspector.Holders("a"); len(got) != 1 || !got[0].Version.Zero() {
 		t.Errorf("while it is told: %+v", got)
 	}
 	goOn <- struct{}{}
 	deadline := time.Now().Add(patience)
-	for got := p.Holders("a"); len(got) != 1 || !got[0].Current; got = p.Holders("a") {
+	for got := p.Inspector.Holders("a"); len(got) != 1 || !got[0].Current; got = p.Inspector.Holders("a") {
 		if time.Now().After(deadline) {
 			t.Fatalf("never acknowledged: %+v", got)
 		}
@@ -197,7 +197,7 @@ func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
 func TestViewsAreHeldFromDiskBeforeAnyConnection(t *testing.T) {
 	folder := t.TempDir()
 	p := publishing(t, "", leader)
-	p.Publish(seen(leader, "a", 1, 2, 1), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "a", 1, 2, 1), viewdiff.Adds)
 	h := openViews(t, viewsConfig(folder, p.address))
 	stop := runViews(t, h)
 	h.Want([]string{"a"})
@@ -217,7 +217,7 @@ func TestViewsAreHeldFromDiskBeforeAnyConnection(t *testing.T) {
 
 	next := view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}
 	q := publishing(t, p.address, next)
-	q.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
+	q.Views.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
 	untilViews(t, h, "a 2/1 3 of 3 stream kept")
 }
 
@@ -225,7 +225,7 @@ func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
 	folder := t.TempDir()
 	next := view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}
 	p := publishing(t, "", next)
-	p.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
+	p.Views.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
 	h := openViews(t, viewsConfig(folder, p.address))
 	stop := runViews(t, h)
 	h.Want([]string{"a"})
@@ -234,8 +234,8 @@ func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
 	p.stop()
 
 	old := publishing(t, p.address, leader)
-	old.Publish(seen(leader, "a", 9, 1, 0), viewdiff.Adds)
-	old.Publish(seen(leader, "b", 10, 1, 0), viewdiff.Adds)
+	old.Views.Publish(seen(leader, "a", 9, 1, 0), viewdiff.Adds)
+	old.Views.Publish(seen(leader, "b", 10, 1, 0), viewdiff.Adds)
 	h = openViews(t, viewsConfig(folder, old.address))
 	runViews(t, h)
 	h.Want([]string{"a", "b"})
@@ -254,8 +254,8 @@ func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
 func TestAViewsFileThatCannotBeReadIsSetAsideAndTheOthersAreHeld(t *testing.T) {
 	folder := t.TempDir()
 	p := publishing(t, "", leader)
-	p.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
-	p.Publish(seen(leader, "b/../c", 2, 1, 0), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
+	p.Views.Publish(seen(leader, "b/../c", 2, 1, 0), viewdiff.Adds)
 	h := openViews(t, viewsConfig(folder, p.address))
 	stop := runViews(t, h)
 	h.Want([]string{"a", "b/../c"})
@@ -283,7 +283,7 @@ func TestAViewsFileThatCannotBeReadIsSetAsideAndTheOthersAreHeld(t *testing.T) {
 func TestWhatDoesNotFitIsAskedForWholeOnTheSameStream(t *testing.T) {
 	p := publishing(t, "", leader)
 	one := seen(leader, "a", 1, 3, 0)
-	p.Publish(one, viewdiff.Adds)
+	p.Views.Publish(one, viewdiff.Adds)
 	h := openViews(t, viewsConfig(t.TempDir(), p.address))
 	runViews(t, h)
 	h.Want([]string{"a"})
@@ -291,7 +291,7 @@ func TestWhatDoesNotFitIsAskedForWholeOnTheSameStream(t *testing.T) {
 	two := seen(leader, "a", 2, 4, 0)
 	one.Endpoints[0].Zone = "of a plane that changed what it had published"
 	two.Endpoints[0].Zone = one.Endpoints[0].Zone
-	p.Publish(two, viewdiff.Adds)
+	p.Views.Publish(two, viewdiff.Adds)
 	untilViews(t, h, "a 1/2 4 of 4 stream kept")
 	if h.View("a").Endpoints[0].Zone != two.Endpoints[0].Zone {
 		t.Error("it holds what was not published")

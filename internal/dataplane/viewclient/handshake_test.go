@@ -62,7 +62,7 @@ func (b busy) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error
 func subscribed(t *testing.T, address string, by credentials.TransportCredentials) (s *viewstream.Server, stop func()) {
 	t.Helper()
 	s = viewstream.New(viewstream.Config{Unlimited: true, Peer: func(context.Context) (role, name string, err error) { return "caller", "x", nil }})
-	s.Begin(leader)
+	s.Views.Begin(leader)
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)

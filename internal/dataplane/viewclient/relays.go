@@ -214,13 +214,8 @@ func (h *Client) Region() string {
 
 // Told is a service's view as the plane sent it; nil where none is held.
 func (h *Client) Told(service string) *view.Service {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if x := h.held[service]; x != nil {
-		h.wakeLocked(service, x)
-		return x.held.Told()
-	}
-	return nil
+	_, held := h.newest(service)
+	return held.Told()
 }
 
 // Connected says whether a control, or a relay, has welcomed this subscriber.

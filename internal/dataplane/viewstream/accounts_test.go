@@ -38,34 +38,34 @@ func (h *hand) move(d time.Duration) {
 }
 
 func acknowledged(s *viewstream.Server, k slo.Kind) uint64 {
-	r, _ := s.Propagation("a")
+	r, _ := s.Acks.Propagation("a")
 	return r.Latency[k].Count()
 }
 
 func TestAWithdrawalIsMeasuredByAcknowledgementsAndWhoIsBehindIsNamed(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	c := dial()
 	quick, slow := subscribe(t, c, "quick", nil).welcome().holding(one), subscribe(t, c, "slow", nil).welcome().holding(one)
-	eventually(t, "both hold it", func() bool { r, _ := s.Propagation("a"); return r.Callers == 2 })
-	s.Publish(two, viewdiff.Withdraws)
+	eventually(t, "both hold it", func() bool { r, _ := s.Acks.Propagation("a"); return r.Callers == 2 })
+	s.Views.Publish(two, viewdiff.Withdraws)
 	if n := quick.change().Nature; n != viewdiff.Withdraws {
 		t.Errorf("the change is said to be of nature %d", n)
 	}
 	clock.move(300 * time.Millisecond)
 	quick.applied(two, "")
 	eventually(t, "it is acknowledged", func() bool { return acknowledged(s, slo.Withdrawal) == 1 })
-	if m := s.Missed(); len(m) != 0 {
+	if m := s.Acks.Missed(); len(m) != 0 {
 		t.Errorf("missed too early: %v", m)
 	}
 	clock.move(6 * time.Second)
-	if m := s.Missed()["a"]; !strings.Contains(m, "1 of 2 acknowledgements by callers came within 5s, promised are 99%; 1 behind: gateway/slow (6s)") {
+	if m := s.Acks.Missed()["a"]; !strings.Contains(m, "1 of 2 acknowledgements by callers came within 5s, promised are 99%; 1 behind: gateway/slow (6s)") {
 		t.Errorf("it says %q", m)
 	}
-	h := s.Holding(t.Context(), "a", 0)
+	h := s.Inspector.Holding(t.Context(), "a", 0)
 	if len(h.Rows) != 2 || h.Rows[0].Name != "slow" || h.Rows[0].Behind < 6*time.Second || h.Rows[0].Library != "test 1" || !h.Rows[1].Current || h.Rows[1].Behind != 0 {
 		t.Errorf("who holds it: %+v", h.Rows)
 	}
@@ -74,16 +74,16 @@ func TestAWithdrawalIsMeasuredByAcknowledgementsAndWhoIsBehindIsNamed(t *testing
 	}
 	slow.applied(two, "")
 	eventually(t, "it is acknowledged late", func() bool { return acknowledged(s, slo.Withdrawal) == 2 })
-	if m := s.Missed()["a"]; !strings.Contains(m, "nobody is behind now") {
+	if m := s.Acks.Missed()["a"]; !strings.Contains(m, "nobody is behind now") {
 		t.Errorf("afterwards: %q", m)
 	}
 }
 
 func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	c := dial()
 	r := subscribe(t, c, "relay-1", nil).welcome().holding(one)
 	tell := func(to *raw, subscribers uint32, at ...uint32) { // at :: counter-1 → subscribers
@@ -94,8 +94,8 @@ func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 		to.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{x}}}})
 	}
 	tell(r, 400, 400)
-	eventually(t, "its subscribers are callers", func() bool { p, _ := s.Propagation("a"); return p.Callers == 400 })
-	s.Publish(two, viewdiff.Withdraws)
+	eventually(t, "its subscribers are callers", func() bool { p, _ := s.Acks.Propagation("a"); return p.Callers == 400 })
+	s.Views.Publish(two, viewdiff.Withdraws)
 	r.applied(two, "") // a relay routes nothing itself
 	tell(r, 400, 100, 300)
 	eventually(t, "those who have it count", func() bool { return acknowledged(s, slo.Withdrawal) == 300 })
@@ -118,7 +118,7 @@ func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 			}
 		}
 	}()
-	h := s.Holding(context.Background(), "a", 0)
+	h := s.Inspector.Holding(context.Background(), "a", 0)
 	<-answer
 	if h.Callers != 400 || len(h.Rows) != 1 || h.Rows[0].Via != "relay-1" || h.Rows[0].Version != one.Version || h.Rows[0].Current || h.More != 399 || len(h.Unheard) != 0 {
 		t.Errorf("who holds it: %+v", h)
@@ -129,44 +129,44 @@ func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 	if _, err := g.ended(); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a gateway that speaks for others is told %v", err)
 	}
-	s.End()
+	s.Views.End()
 }
 
 func TestATallyIsWhatAServerSaysOfItsOwnSubscribers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, viewdiff.Adds)
-	s.Publish(two, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
+	s.Views.Publish(two, viewdiff.Adds)
 	c := dial()
 	subscribe(t, c, "x", nil).welcome().holding(two)
 	subscribe(t, c, "y", nil).welcome().holding(one)
 	subscribe(t, c, "z", nil).welcome().add("a")
-	eventually(t, "three hold it", func() bool { return s.Tally("a").GetSubscribers() == 3 })
-	got := s.Tally("a")
+	eventually(t, "three hold it", func() bool { return s.Acks.Tally("a").Subscribers == 3 })
+	got := s.Inspector.Tallies()[0]
 	if len(got.GetVersions()) != 2 || got.GetVersions()[0].GetCounter() != 2 || got.GetVersions()[1].GetSubscribers() != 1 {
 		t.Errorf("got %v", got)
 	}
-	if all := s.Roster(&pb.RosterWanted{Ask: 7, Service: "a", Most: 2}); all.GetAsk() != 7 || len(all.GetEntries()) != 2 || all.GetMore() != 1 || all.GetEntries()[0].GetBehindMs() == 0 && all.GetEntries()[1].GetBehindMs() == 0 {
+	if all := s.Inspector.Roster(&pb.RosterWanted{Ask: 7, Service: "a", Most: 2}); all.GetAsk() != 7 || len(all.GetEntries()) != 2 || all.GetMore() != 1 || all.GetEntries()[0].GetBehindMs() == 0 && all.GetEntries()[1].GetBehindMs() == 0 {
 		t.Errorf("the roster is %v", all)
 	}
 }
 
 func TestAnotherEpochIsWelcomedOnTheSameStream(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one := published(first, "a", 1, 3)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(one)
-	s.Begin(second)
-	s.Publish(published(second, "a", 2, 3), viewdiff.Adds)
+	s.Views.Begin(second)
+	s.Views.Publish(published(second, "a", 2, 3), viewdiff.Adds)
 	r.welcome()
 	if c := r.change(); c.Full() || c.To != (view.Version{Incarnation: second.Incarnation, Epoch: 2, Counter: 2}) || len(c.Put) != 0 {
 		t.Errorf("then it is sent %+v", c)
 	}
 	third := view.Epoch{Incarnation: "of another store", Number: 1, Nonce: "x"}
-	s.Begin(third)
-	s.Publish(published(third, "a", 1, 1), viewdiff.Adds)
+	s.Views.Begin(third)
+	s.Views.Publish(published(third, "a", 1, 1), viewdiff.Adds)
 	r.welcome()
 	if c := r.change(); !c.Full() || c.Epoch != third {
 		t.Errorf("of another incarnation it is sent %+v", c)

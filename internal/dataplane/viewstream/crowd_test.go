@@ -44,11 +44,11 @@ func (r *raw) follow() {
 
 func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	const subscribers, services, rounds = 20, 4, 150
 	name := func(i int) string { return fmt.Sprint("s", i%services) }
 	for i := range services {
-		s.Publish(published(first, name(i), uint64(i+1), 3), viewdiff.Adds)
+		s.Views.Publish(published(first, name(i), uint64(i+1), 3), viewdiff.Adds)
 	}
 	var followers sync.WaitGroup
 	t.Cleanup(followers.Wait) // once their streams have ended, which are cleanups of later
@@ -60,16 +60,16 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 	}
 	eventually(t, "everyone owes what is published from now on", func() bool {
 		for i := range services {
-			if r, _ := s.Propagation(name(i)); r.Callers != subscribers {
+			if r, _ := s.Acks.Propagation(name(i)); r.Callers != subscribers {
 				return false
 			}
 		}
 		return true
 	})
 	looks := []func(string){
-		func(of string) { s.Tally(of) }, func(of string) { s.MayPick(of, []string{"i0002"}) }, func(of string) { s.Propagation(of) },
-		func(of string) { s.Holding(context.Background(), of, 0) }, func(string) { s.Load() }, func(string) { s.Subscribers() },
-		func(string) { s.Missed() }, func(string) { s.Propagations() }, func(string) { s.Collector().Collect(make(chan prometheus.Metric, 100)) },
+		func(string) { s.Inspector.Tallies() }, func(of string) { s.Acks.MayPick(of, []string{"i0002"}) }, func(of string) { s.Acks.Propagation(of) },
+		func(of string) { s.Inspector.Holding(context.Background(), of, 0) }, func(string) { s.Acks.Load() }, func(string) { s.Inspector.Subscribers() },
+		func(string) { s.Acks.Missed() }, func(string) { s.Acks.Propagations() }, func(string) { s.Acks.Collector().Collect(make(chan prometheus.Metric, 100)) },
 	}
 	last := uint64(services)
 	for n := range rounds {
@@ -78,13 +78,13 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 		if n%2 == 0 {
 			nature = viewdiff.Withdraws
 		}
-		s.Publish(published(first, name(n), last, 2+n%3), nature)
+		s.Views.Publish(published(first, name(n), last, 2+n%3), nature)
 		looks[n%len(looks)](name(n))
 	}
 	eventually(t, "everyone has acknowledged the newest", func() bool {
 		for i := range services {
-			r, _ := s.Propagation(name(i))
-			v := s.Tally(name(i)).GetVersions()
+			r, _ := s.Acks.Propagation(name(i))
+			v := s.Inspector.Tallies()[i].GetVersions()
 			if len(v) != 1 || v[0].GetCounter() != r.Published.Counter || v[0].GetSubscribers() != subscribers {
 				return false
 			}
@@ -92,7 +92,7 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 		return true
 	})
 	var acknowledged uint64
-	for _, r := range s.Propagations() {
+	for _, r := range s.Acks.Propagations() {
 		for _, k := range slo.Kinds() {
 			acknowledged += r.Latency[k].Count()
 		}

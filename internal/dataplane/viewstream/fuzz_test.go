@@ -68,18 +68,18 @@ func FuzzWhatASubscriberSays(f *testing.F) {
 	f.Add(script(f, hello, edit, tally))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := viewstream.New(viewstream.Config{Peer: nameInMetadata})
-		s.Begin(first)
-		s.Publish(published(first, "a", 2, 1), viewdiff.Adds)
+		s.Views.Begin(first)
+		s.Views.Publish(published(first, "a", 2, 1), viewdiff.Adds)
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs("name", "g")))
 		defer cancel()
 		_ = s.Subscribe(&scripted{ctx: ctx, in: in}) // an end like any other
-		s.Publish(published(first, "a", 3, 2), viewdiff.Withdraws)
-		for _, x := range s.Subscribers() {
+		s.Views.Publish(published(first, "a", 3, 2), viewdiff.Withdraws)
+		for _, x := range s.Inspector.Subscribers() {
 			if x.Name != "g" || x.Connected {
 				t.Fatalf("known after the stream: %+v", x)
 			}
 		}
-		for _, h := range s.Holders("a") {
+		for _, h := range s.Inspector.Holders("a") {
 			if h.Current {
 				t.Fatalf("it is taken to hold what was never sent to it: %+v", h)
 			}

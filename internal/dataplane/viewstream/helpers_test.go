@@ -229,7 +229,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 // holders as one line, e.g. "a 1/3 current, b 1/2".
 func holders(s *viewstream.Server, service string) string {
 	var out []string
-	for _, h := range s.Holders(service) {
+	for _, h := range s.Inspector.Holders(service) {
 		text := fmt.Sprintf("%s %d/%d", h.Name, h.Version.Epoch, h.Version.Counter)
 		if h.Current {
 			text += " current"

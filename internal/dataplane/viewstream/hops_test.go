@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -42,9 +43,9 @@ type door struct {
 // subscribe has the holder take what a door sends, over the wire, and reports
 // whether the door was welcome.
 func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
-	marks, _, err := h.marks.Heed(d.s.epoch, true)
-	if h.left(d.s.epoch) && err == nil {
-		t.Fatalf("a leader of the epoch %s is followed again, whose incarnation was left for %s", d.s.epoch, h.marks.Last())
+	marks, _, err := h.marks.Heed(d.s.index.epoch, true)
+	if h.left(d.s.index.epoch) && err == nil {
+		t.Fatalf("a leader of the epoch %s is followed again, whose incarnation was left for %s", d.s.index.epoch, h.marks.Last())
 	}
 	if err != nil {
 		return false
@@ -61,7 +62,7 @@ func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
 	sub := entered(d.s, "x", held)
 	for f := d.s.take(sub); f != nil; f = d.s.take(sub) {
 		p := wire.ChangeProto(viewdiff.NewChange(f.base, f.to), f.under)
-		c, err := wire.Change(p, "", d.s.epoch)
+		c, err := wire.Change(p, "", d.s.index.epoch)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +71,7 @@ func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
 			break // a door of an incarnation that it held once, and knows more of
 		}
 		if err != nil {
-			t.Fatalf("a door of epoch %s sends %s to who holds %s: %v", d.s.epoch, c.To, before, err)
+			t.Fatalf("a door of epoch %s sends %s to who holds %s: %v", d.s.index.epoch, c.To, before, err)
 		}
 		h.held = next
 	}
@@ -119,9 +120,9 @@ func (d *door) follow(t *rapid.T, c *door, at time.Duration) {
 	if !d.as.subscribe(t, c, at) {
 		return
 	}
-	d.s.Begin(c.s.epoch)
-	if v := d.as.held.Told(); v != nil && v.Epoch.Incarnation == c.s.epoch.Incarnation {
-		d.s.Publish(v, viewdiff.Adds)
+	d.s.Views.Begin(c.s.index.epoch)
+	if v := d.as.held.Told(); v != nil && v.Epoch.Incarnation == c.s.index.epoch.Incarnation {
+		d.s.Views.Publish(v, viewdiff.Adds)
 	}
 }
 
@@ -131,7 +132,7 @@ func TestNoClientEverSeesAVersionFall(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		now := time.Duration(0)
 		led := &door{s: New(Config{Unlimited: true}), epoch: view.Epoch{Incarnation: "i0", Number: 1, Nonce: "n1"}}
-		led.s.Begin(led.epoch)
+		led.s.Views.Begin(led.epoch)
 		controls, counter := []*door{led}, uint64(0)
 		relays := []*door{}
 		for range 2 {
@@ -144,7 +145,7 @@ func TestNoClientEverSeesAVersionFall(t *testing.T) {
 			for i := range rapid.IntRange(1, 6).Draw(t, "endpoints") {
 				v.Endpoints = append(v.Endpoints, view.Endpoint{ID: fmt.Sprintf("i%d", i), Weight: 1000, Verdict: view.Eligible})
 			}
-			d.s.Publish(v, viewdiff.Adds)
+			d.s.Views.Publish(v, viewdiff.Adds)
 		}
 		publish(led)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
@@ -154,12 +155,12 @@ func TestNoClientEverSeesAVersionFall(t *testing.T) {
 				publish(led)
 			case 2: // a new leader; the one before goes on, for those who still hear it
 				led = &door{s: New(Config{Unlimited: true}), epoch: view.Epoch{Incarnation: led.epoch.Incarnation, Number: led.epoch.Number + 1, Nonce: fmt.Sprint("n", now)}}
-				led.s.Begin(led.epoch)
+				led.s.Views.Begin(led.epoch)
 				controls, counter = append(controls, led), 0
 				publish(led)
 			case 3: // the store is lost
 				led = &door{s: New(Config{Unlimited: true}), epoch: view.Epoch{Incarnation: fmt.Sprint("i", now), Number: 1, Nonce: "n"}}
-				led.s.Begin(led.epoch)
+				led.s.Views.Begin(led.epoch)
 				controls, counter = append(controls, led), 0
 				publish(led)
 			case 4, 5: // a relay follows a control, which may not be the one that leads
@@ -181,11 +182,11 @@ func TestNoClientEverSeesAVersionFall(t *testing.T) {
 func TestAClientThatAlternatesBetweenAFreshAndAStaleRelayKeepsTheFreshViewAndIsSentNothingTwice(t *testing.T) {
 	fresh, stale := New(Config{Relay: true}), New(Config{Relay: true})
 	for _, s := range []*Server{fresh, stale} {
-		s.Begin(epoch)
-		s.Publish(published("a", 1, 3), viewdiff.Adds)
+		s.Views.Begin(epoch)
+		s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
 	}
 	newest := published("a", 9, 5)
-	fresh.Publish(newest, viewdiff.Adds)
+	fresh.Views.Publish(newest, viewdiff.Adds)
 	for range 5 {
 		for _, s := range []*Server{stale, fresh} {
 			sub := entered(s, "x", newest)
@@ -196,7 +197,7 @@ func TestAClientThatAlternatesBetweenAFreshAndAStaleRelayKeepsTheFreshViewAndIsS
 		}
 	}
 	later := published("a", 10, 5)
-	stale.Publish(later, viewdiff.Adds)
+	stale.Views.Publish(later, viewdiff.Adds)
 	sub := entered(stale, "x", newest)
 	if f := stale.take(sub); f == nil || f.to != later {
 		t.Error("once the stale relay is ahead it sends nothing")
@@ -205,10 +206,10 @@ func TestAClientThatAlternatesBetweenAFreshAndAStaleRelayKeepsTheFreshViewAndIsS
 
 func TestWhoSaysThatItHoldsNothingAndNamesAViewIsLetGo(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	one := published("a", 1, 3)
-	s.Publish(one, viewdiff.Adds)
-	sub := &subscriber{s: s, role: "caller", name: "liar", wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
+	s.Views.Publish(one, viewdiff.Adds)
+	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
 	s.enter(sub, &pb.SubscribeHello{Name: "liar", HoldsNothing: true})
 	names := func() error {
 		return s.obey(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
@@ -229,8 +230,8 @@ func TestWhoSaysThatItHoldsNothingAndNamesAViewIsLetGo(t *testing.T) {
 
 func TestCallersAreSentToRelaysUnlessTheseFailed(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
-	relay := &subscriber{s: s, role: RoleRelay, name: "r", wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
+	s.Views.Begin(epoch)
+	relay := &subscriber{s: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
 	s.enter(relay, &pb.SubscribeHello{Name: "r"})
 	if err := s.obey(relay, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: "r:7710", Subscribers: 70_000}}}); err != nil {
 		t.Fatal(err)
@@ -239,17 +240,17 @@ func TestCallersAreSentToRelaysUnlessTheseFailed(t *testing.T) {
 		role   string
 		failed bool
 		away   bool
-	}{{"caller", false, true}, {"service", false, true}, {"agent", false, true}, {"caller", true, false}, {"gateway", false, false}, {RoleRelay, false, false}} {
-		sub := &subscriber{s: s, role: c.role, cancel: func() {}}
+	}{{"caller", false, true}, {"service", false, true}, {"agent", false, true}, {"caller", true, false}, {"gateway", false, false}, {acks.RoleRelay, false, false}} {
+		sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: c.role}, cancel: func() {}}
 		if away := s.turnAway(sub, &pb.SubscribeHello{RelaysFailed: c.failed}); away != c.away || away && (len(sub.refusal.GetOthers()) != 1 || sub.refusal.GetOthers()[0] != "r:7710") {
 			t.Errorf("a %s whose relays failed (%v) is sent away: %v, to %v", c.role, c.failed, away, sub.refusal.GetOthers())
 		}
 	}
-	if d := s.Doors(); d.Share != 70_000/20/2 || d.spread() != 10*time.Second {
-		t.Errorf("two doors of %d subscribers: %s", s.Population(), d)
+	if d := s.Admission.Doors(); d.Share != 70_000/20/2 || d.spread() != 10*time.Second {
+		t.Errorf("two doors of %d subscribers: %s", s.Admission.Population(), d)
 	}
 	s.leave(relay)
-	if sub := (&subscriber{s: s, role: "caller", cancel: func() {}}); s.turnAway(sub, &pb.SubscribeHello{}) {
+	if sub := (&subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller"}, cancel: func() {}}); s.turnAway(sub, &pb.SubscribeHello{}) {
 		t.Error("callers are sent to a relay that has left")
 	}
 	if err := s.obey(entered(s, "g"), &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{}}}); err == nil {
@@ -259,13 +260,13 @@ func TestCallersAreSentToRelaysUnlessTheseFailed(t *testing.T) {
 
 func TestWhatWasDeletedWhileASubscriberWasAwayIsToldToItAsAChange(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	held := published("a", 1, 4)
-	s.Publish(held, viewdiff.Adds)
-	s.Publish(published("a", 2, 3), viewdiff.Removes)
+	s.Views.Publish(held, viewdiff.Adds)
+	s.Views.Publish(published("a", 2, 3), viewdiff.Removes)
 	last := published("a", 3, 0)
 	last.Deleted = true
-	s.Publish(last, viewdiff.Removes)
+	s.Views.Publish(last, viewdiff.Removes)
 	f := s.take(entered(s, "x", held))
 	if f == nil || f.base == nil {
 		t.Fatal("it is sent nothing, or all")

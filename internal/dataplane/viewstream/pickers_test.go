@@ -11,23 +11,23 @@ import (
 )
 
 // mayPick the last of three instances, or who.
-func mayPick(s *viewstream.Server) string { return s.MayPick("a", []string{"i0002"}).Text() }
+func mayPick(s *viewstream.Server) string { return s.Acks.MayPick("a", []string{"i0002"}).Text() }
 
 func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	c := dial()
 	web, job := subscribe(t, c, "service/web", nil).welcome().holding(one), subscribe(t, c, "caller/job", nil).welcome().holding(one)
 	subscribe(t, c, "gateway/gw", nil).welcome().holding(one)
-	eventually(t, "three hold it", func() bool { r, _ := s.Propagation("a"); return r.Callers == 3 })
+	eventually(t, "three hold it", func() bool { r, _ := s.Acks.Propagation("a"); return r.Callers == 3 })
 	if got := mayPick(s); got != "the view, which names it still" {
 		t.Errorf("before: %s", got)
 	}
-	s.Publish(two, viewdiff.Removes)
-	if p := s.MayPick("a", []string{"i0002"}); p.Callers != 2 || p.For != routing.Grace {
+	s.Views.Publish(two, viewdiff.Removes)
+	if p := s.Acks.MayPick("a", []string{"i0002"}); p.Callers != 2 || p.For != routing.Grace {
 		t.Errorf("published: %+v", p)
 	}
 	web.applied(two, "")
@@ -41,9 +41,9 @@ func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *te
 		t.Errorf("when the time has passed: %s", got)
 	}
 	// It comes back into the views, and goes again.
-	s.Publish(published(first, "a", 3, 3), viewdiff.Adds)
+	s.Views.Publish(published(first, "a", 3, 3), viewdiff.Adds)
 	four := published(first, "a", 4, 2)
-	s.Publish(four, viewdiff.Removes)
+	s.Views.Publish(four, viewdiff.Removes)
 	web.applied(two, "")
 	job.applied(four, "")
 	eventually(t, "an earlier view without it is none", func() bool { return mayPick(s) == "1 caller (service/web)" })
@@ -52,9 +52,9 @@ func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *te
 func TestWhoLeftAMomentAgoMayPickByWhatItHeldUntilItIsBackOrTheTimeHasPassed(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	clock.move(routing.Grace) // long after it began
 	c := dial()
 	web := subscribe(t, c, "service/web", nil).welcome().holding(one)
@@ -62,7 +62,7 @@ func TestWhoLeftAMomentAgoMayPickByWhatItHeldUntilItIsBackOrTheTimeHasPassed(t *
 	web.crash()
 	eventually(t, "it left", func() bool { return s.Connected() == 0 })
 	clock.move(10 * time.Second)
-	s.Publish(two, viewdiff.Removes)
+	s.Views.Publish(two, viewdiff.Removes)
 	if got := mayPick(s); got != "1 caller (1 of service/web, disconnected)" {
 		t.Errorf("it left ten seconds ago: %s", got)
 	}
@@ -75,9 +75,9 @@ func TestWhoLeftAMomentAgoMayPickByWhatItHeldUntilItIsBackOrTheTimeHasPassed(t *
 func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Begin(first)
+	s.Views.Begin(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	clock.move(routing.Grace) // long after it began
 	r := subscribe(t, dial(), "relay-1", nil).welcome().holding(one)
 	tell := func(at ...uint32) { // :: counter-1 → subscribers
@@ -93,8 +93,8 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 		r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{x}}}})
 	}
 	tell(40)
-	eventually(t, "its subscribers count", func() bool { p, _ := s.Propagation("a"); return p.Callers == 40 })
-	s.Publish(two, viewdiff.Removes)
+	eventually(t, "its subscribers count", func() bool { p, _ := s.Acks.Propagation("a"); return p.Callers == 40 })
+	s.Views.Publish(two, viewdiff.Removes)
 	if got := mayPick(s); got != "41 callers (relay/relay-1 itself, 40 at relay/relay-1)" {
 		t.Errorf("published: %s", got)
 	}
@@ -114,14 +114,14 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 func TestUnderANewLeaderThoseWhoAreNotBackYetAreWaitedFor(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Remember(2, map[string]int{"a": 2})
-	s.Begin(second)
+	s.Admission.Remember(2, map[string]int{"a": 2})
+	s.Views.Begin(second)
 	current := published(second, "a", 1, 2)
-	s.Publish(current, viewdiff.Adds)
+	s.Views.Publish(current, viewdiff.Adds)
 	subscribe(t, dial(), "caller/new", nil).welcome().add("a").applied(current, "")
 	subscribe(t, dial(), "caller/old", nil).welcome().holding(published(first, "a", 1, 3)).applied(current, "")
 	eventually(t, "both acknowledge", func() bool { return holders(s, "a") == "new 2/1 current, old 2/1 current" })
-	p := s.MayPick("a", []string{"i0002"})
+	p := s.Acks.MayPick("a", []string{"i0002"})
 	if p.Callers != 1 {
 		t.Errorf("waiting for %s, want the one subscriber that has not returned", p.Text())
 	}

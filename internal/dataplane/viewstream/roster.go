@@ -6,13 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 const (
@@ -33,9 +29,9 @@ type ask struct {
 
 // Holding says who holds a service's view, and at which version: those here
 // and, by their relays' word, those there.
-func (s *Server) Holding(ctx context.Context, of string, most int) routing.Holding {
+func (in *Inspector) Holding(ctx context.Context, of string, most int) routing.Holding {
 	most = min(cmp.Or(max(most, 0), MostRows), MostRows)
-	out, a, number := s.askRelays(of, most)
+	out, a, number := in.askRelays(of, most)
 	if a != nil {
 		timer := time.NewTimer(rosterWait)
 		defer timer.Stop()
@@ -44,14 +40,14 @@ func (s *Server) Holding(ctx context.Context, of string, most int) routing.Holdi
 		case <-timer.C:
 		case <-ctx.Done():
 		}
-		s.mu.Lock()
+		in.index.mu.Lock()
 		out.Rows, out.More = append(out.Rows, a.rows...), out.More+a.more
 		out.Unheard = a.lost
 		for sub := range a.from {
-			out.Unheard = append(out.Unheard, sub.role+"/"+sub.name)
+			out.Unheard = append(out.Unheard, sub.Identity())
 		}
-		delete(s.asks, number)
-		s.mu.Unlock()
+		delete(in.asks, number)
+		in.index.mu.Unlock()
 		slices.Sort(out.Unheard)
 	}
 	slices.SortFunc(out.Rows, behindFirst)
@@ -62,52 +58,51 @@ func (s *Server) Holding(ctx context.Context, of string, most int) routing.Holdi
 }
 
 // askRelays is what is known here; ask is nil where no relay is to be asked.
-func (s *Server) askRelays(of string, most int) (out routing.Holding, a *ask, number uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	out = s.holdingLocked(of, most)
-	t := s.topics[of]
+func (in *Inspector) askRelays(of string, most int) (out routing.Holding, a *ask, number uint64) {
+	in.index.mu.Lock()
+	defer in.index.mu.Unlock()
+	out = in.holdingLocked(of, most)
+	t := in.index.topics[of]
 	if t == nil {
 		return out, nil, 0
 	}
 	a = &ask{from: map[*subscriber]bool{}, done: make(chan struct{})}
-	s.asked++
+	in.asked++
 	for h := range t.holders.all() {
-		if sub := h.sub; sub.relays() && h.tally.subscribers+h.tally.refused > 0 {
+		if sub := h.sub; sub.IsRelay() && h.progress.Relayed().Subscribers+int(h.refusedAtRelay) > 0 {
 			a.from[sub] = true
-			sub.asks = append(sub.asks, &pb.RosterWanted{Ask: s.asked, Service: of, Most: uint32(most)})
+			sub.asks = append(sub.asks, &pb.RosterWanted{Ask: in.asked, Service: of, Most: uint32(most)})
 			sub.stir()
 		}
 	}
 	if len(a.from) == 0 {
 		return out, nil, 0
 	}
-	s.asks[s.asked] = a
-	return out, a, s.asked
+	in.asks[in.asked] = a
+	return out, a, in.asked
 }
 
-func (s *Server) holdingLocked(of string, most int) routing.Holding {
-	now, at := s.now(), s.cfg.Clock()
+func (in *Inspector) holdingLocked(of string, most int) routing.Holding {
+	at := in.clock()
 	out := routing.Holding{Service: of}
-	t := s.topics[of]
+	t := in.index.topics[of]
 	if t != nil {
 		if t.newest != nil {
 			out.Published = t.newest.Version
 		}
-		all := t.tallyLocked()
-		out.Callers, out.Refused = all.subscribers, t.refusedLocked(of)
-		for _, v := range all.versions {
-			since, _ := t.ledger.Since(v.number)
-			x := routing.VersionHeld{Version: s.version(v.number), Holders: v.count}
-			if newer := t.newest != nil && v.number.Before(slo.NumberOf(t.newest.Version)); newer {
-				x.Behind = max(now-since, 1)
+		all := in.acks.Tally(of)
+		out.Callers, out.Refused = all.Subscribers, t.refusedLocked(of)
+		for _, n := range all.NewestFirst() {
+			x := routing.VersionHeld{Version: in.index.version(n), Holders: all.Versions[n]}
+			if t.newest != nil && n.Before(slo.NumberOf(t.newest.Version)) {
+				x.Behind = in.acks.Behind(of, n)
 			}
 			out.Versions = append(out.Versions, x)
 		}
 	}
-	for _, sub := range s.subscribers {
-		if h := sub.holds[of]; h != nil && !sub.relays() && (!h.barred || s.refusedLocked(sub, t, h) > 0) {
-			out.Rows = append(out.Rows, s.rowLocked(sub, t, h, now, at))
+	for _, sub := range in.index.subscribers {
+		if h := sub.holds[of]; h != nil && !sub.IsRelay() && (!h.barred || in.refusedLocked(sub, t, h) > 0) {
+			out.Rows = append(out.Rows, in.rowLocked(sub, t, h, at))
 		}
 	}
 	slices.SortFunc(out.Rows, behindFirst)
@@ -117,20 +112,15 @@ func (s *Server) holdingLocked(of string, most int) routing.Holding {
 	return out
 }
 
-func (s *Server) version(n slo.Number) view.Version {
-	return view.Version{Region: s.region, Incarnation: s.epoch.Incarnation, Epoch: n.Epoch, Counter: n.Counter}
-}
-
-func (s *Server) rowLocked(sub *subscriber, t *topic, h *holding, now time.Duration, at time.Time) routing.ViewHolder {
+func (in *Inspector) rowLocked(sub *subscriber, t *topic, h *holding, at time.Time) routing.ViewHolder {
 	out := routing.ViewHolder{
-		Role: sub.role, Name: sub.name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.applied, Objection: h.objection,
-		Silent: at.Sub(sub.heard), Refused: s.refusedLocked(sub, t, h), Away: awayOf(sub.hello.GetAway()),
-		Session: sub.id, Awaited: s.sessions[h.topic.name].awaited(sub.id, now),
+		Role: sub.Role, Name: sub.Name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.progress.Applied(), Objection: h.objection,
+		Silent: at.Sub(sub.heard), Refused: in.refusedLocked(sub, t, h), Away: awayOf(sub.hello.GetAway()),
+		Session: sub.Session, Awaited: in.acks.Awaited(h.topic.name, sub.Session),
 	}
 	if t != nil && t.newest != nil {
-		if out.Current = t.newest.Version == h.applied; !out.Current {
-			since, _ := t.ledger.Since(slo.NumberOf(h.applied))
-			out.Behind = max(now-since, 1)
+		if out.Current = t.newest.Version == h.progress.Applied(); !out.Current {
+			out.Behind = in.acks.Behind(t.name, slo.NumberOf(h.progress.Applied()))
 		}
 	}
 	return out
@@ -142,11 +132,11 @@ func behindFirst(a, b routing.ViewHolder) int {
 }
 
 // Roster is what a relay answers when it is asked who its subscribers are.
-func (s *Server) Roster(wanted *pb.RosterWanted) *pb.Roster {
+func (in *Inspector) Roster(wanted *pb.RosterWanted) *pb.Roster {
 	most := min(cmp.Or(int(wanted.GetMost()), MostRows), MostRows)
-	s.mu.Lock()
-	all := s.holdingLocked(wanted.GetService(), most)
-	s.mu.Unlock()
+	in.index.mu.Lock()
+	all := in.holdingLocked(wanted.GetService(), most)
+	in.index.mu.Unlock()
 	out := &pb.Roster{Ask: wanted.GetAsk(), Service: wanted.GetService(), More: uint32(all.More)}
 	for _, r := range all.Rows {
 		out.Entries = append(out.Entries, &pb.RosterEntry{
@@ -159,31 +149,27 @@ func (s *Server) Roster(wanted *pb.RosterWanted) *pb.Roster {
 }
 
 // rosterLocked takes a relay's answer. One that nobody asked for is passed over.
-func (s *Server) rosterLocked(sub *subscriber, m *pb.Roster) error {
-	if !sub.relays() {
-		return status.Errorf(codes.PermissionDenied, "only a relay speaks for others, and %s/%s is none", sub.role, sub.name)
-	}
-	a := s.asks[m.GetAsk()]
+func (in *Inspector) rosterLocked(sub *subscriber, m *pb.Roster) {
+	a := in.asks[m.GetAsk()]
 	if a == nil || !a.from[sub] {
-		return nil
+		return
 	}
-	t := s.topics[m.GetService()]
+	t := in.index.topics[m.GetService()]
 	for _, e := range m.GetEntries()[:min(len(m.GetEntries()), MostRows)] {
 		row := routing.ViewHolder{
-			Role: e.GetRole(), Name: e.GetName(), Via: sub.name, Library: e.GetLibrary(), Connected: e.GetConnected(),
+			Role: e.GetRole(), Name: e.GetName(), Via: sub.Name, Library: e.GetLibrary(), Connected: e.GetConnected(),
 			Behind: millis(e.GetBehindMs()), Silent: millis(e.GetSilentMs()), Objection: e.GetObjection(),
 			Refused: millis(e.GetRefusedMs()), Away: awayOf(e.GetAway()),
-			Session: e.GetSession(), Awaited: s.sessions[m.GetService()].awaited(e.GetSession(), s.now()),
+			Session: e.GetSession(), Awaited: in.acks.Awaited(m.GetService(), e.GetSession()),
 		}
 		if e.GetCounter() > 0 {
-			row.Version = s.version(slo.Number{Epoch: e.GetEpoch(), Counter: e.GetCounter()})
+			row.Version = in.index.version(slo.Number{Epoch: e.GetEpoch(), Counter: e.GetCounter()})
 		}
 		row.Current = t != nil && t.newest != nil && row.Version == t.newest.Version
 		a.rows = append(a.rows, row)
 	}
 	a.more += int(min(m.GetMore(), 1<<24))
 	a.answeredLocked(sub)
-	return nil
 }
 
 func awayProto(a *routing.Away) *pb.AwayReport {
@@ -205,10 +191,10 @@ func (a *ask) answeredLocked(sub *subscriber) {
 }
 
 // unaskLocked waits no longer for who has left.
-func (s *Server) unaskLocked(sub *subscriber) {
-	for _, a := range s.asks {
+func (in *Inspector) unaskLocked(sub *subscriber) {
+	for _, a := range in.asks {
 		if a.from[sub] {
-			a.lost = append(a.lost, sub.role+"/"+sub.name)
+			a.lost = append(a.lost, sub.Identity())
 			a.answeredLocked(sub)
 		}
 	}

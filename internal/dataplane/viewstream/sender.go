@@ -2,16 +2,28 @@ package viewstream
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
+
+// sender chooses the next message for each stream, and measures how long changes wait.
+type sender struct {
+	index     *index
+	acks      *acks.Tracker
+	heartbeat time.Duration
+	viewAge   func() time.Duration // optional
+	delays    delays
+}
 
 // queueLocked has a service looked at by its subscriber's sender, which is to be
 // stirred where it says so.
@@ -59,7 +71,7 @@ func (sub *subscriber) send() error {
 			return sub.lastWord()
 		}
 		if beats.Swap(false) {
-			m, next := sub.s.beat()
+			m, next := sub.s.sender.beat()
 			if err := sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Beat{Beat: m}}); err != nil {
 				return err
 			}
@@ -75,45 +87,46 @@ const (
 )
 
 // beat is what a subscriber is told when there is nothing else, and when next.
-func (s *Server) beat() (m *pb.FollowBeat, next time.Duration) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	next = s.cfg.Beat
-	m = &pb.FollowBeat{ShedMs: uint32(s.shed.Milliseconds()), Age: s.age()}
-	next = min(max(next, time.Duration(s.open)*time.Second/beatsPerSecond), max(next, longestBeat))
+func (s *sender) beat() (m *pb.FollowBeat, next time.Duration) {
+	s.index.mu.RLock()
+	defer s.index.mu.RUnlock()
+	shed, _ := s.acks.Sheds()
+	next = s.heartbeat
+	m = &pb.FollowBeat{ShedMs: uint32(shed.Milliseconds()), Age: s.age()}
+	next = min(max(next, time.Duration(s.index.open)*time.Second/beatsPerSecond), max(next, longestBeat))
 	m.NextMs = uint32(next.Milliseconds())
 	return m, next
 }
 
 // newsLocked is what goes before views: the welcome, again under each epoch, and
 // what changed of the doors; nil is nothing.
-func (s *Server) newsLocked(sub *subscriber) *pb.SubscribeResponse {
+func (s *sender) newsLocked(sub *subscriber) *pb.SubscribeResponse {
 	switch {
 	case !sub.open:
 		return nil
-	case sub.welcomed && sub.epoch != s.epoch && sub.epoch.Incarnation == s.epoch.Incarnation:
-		sub.epoch = s.epoch
+	case sub.welcomed && sub.epoch != s.index.epoch && sub.epoch.Incarnation == s.index.epoch.Incarnation:
+		sub.epoch = s.index.epoch
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Welcome{Welcome: &pb.SubscribeWelcome{
-			Epoch: &pb.Epoch{Number: s.epoch.Number, Nonce: s.epoch.Nonce},
+			Epoch: &pb.Epoch{Number: s.index.epoch.Number, Nonce: s.index.epoch.Nonce},
 		}}}
-	case !sub.welcomed || sub.epoch != s.epoch:
-		sub.welcomed, sub.doors, sub.epoch = true, false, s.epoch
+	case !sub.welcomed || sub.epoch != s.index.epoch:
+		sub.welcomed, sub.doors, sub.epoch = true, false, s.index.epoch
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Welcome{Welcome: &pb.SubscribeWelcome{
-			Epoch: wire.EpochProto(s.epoch), Region: s.region, Age: s.age(), Doors: s.doors.proto(sub.role),
+			Epoch: wire.EpochProto(s.index.epoch), Region: s.index.region, Age: s.age(), Doors: s.index.doors.proto(sub.Role),
 		}}}
 	case sub.doors:
 		sub.doors = false
-		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Doors{Doors: s.doors.proto(sub.role)}}
+		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Doors{Doors: s.index.doors.proto(sub.Role)}}
 	}
 	return nil
 }
 
 // age of what is sent; nil where it comes from here.
-func (s *Server) age() *durationpb.Duration {
-	if s.cfg.Age == nil {
+func (s *sender) age() *durationpb.Duration {
+	if s.viewAge == nil {
 		return nil
 	}
-	if age := s.cfg.Age(); age > 0 {
+	if age := s.viewAge(); age > 0 {
 		return durationpb.New(age)
 	}
 	return nil
@@ -134,7 +147,7 @@ func (sub *subscriber) sendNext() (more bool, err error) {
 		return false, nil
 	}
 	var room [mostTogether]*frame
-	frames, other, more := sub.s.next(sub, room[:0])
+	frames, other, more := sub.s.sender.next(sub, room[:0])
 	switch {
 	case other != nil:
 		return more, sub.stream.Send(other)
@@ -166,13 +179,13 @@ const refusedAtOnce = 2000
 
 // next is what there is to send: answers to what it asked, or changes, which are
 // put into room; and whether there may be more.
-func (s *Server) next(sub *subscriber, room []*frame) (frames []*frame, other *pb.SubscribeResponse, more bool) {
+func (s *sender) next(sub *subscriber, room []*frame) (frames []*frame, other *pb.SubscribeResponse, more bool) {
 	frames, more, only := s.nextChanges(sub, room)
 	if only {
 		return frames, nil, more
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
 	if other = s.otherLocked(sub); other != nil {
 		return nil, other, true
 	}
@@ -181,17 +194,17 @@ func (s *Server) next(sub *subscriber, room []*frame) (frames []*frame, other *p
 }
 
 // nextChanges is next where there is nothing but changes.
-func (s *Server) nextChanges(sub *subscriber, room []*frame) (frames []*frame, more, only bool) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if sub.open && (!sub.welcomed || sub.epoch != s.epoch || sub.doors) || len(sub.refused)+len(sub.asks) > 0 {
+func (s *sender) nextChanges(sub *subscriber, room []*frame) (frames []*frame, more, only bool) {
+	s.index.mu.RLock()
+	defer s.index.mu.RUnlock()
+	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.doors) || len(sub.refused)+len(sub.asks) > 0 {
 		return nil, false, false
 	}
 	return s.takeAllLocked(sub, room), sub.waitsLocked(), true
 }
 
 // takeAllLocked is take for all services that one message may tell of.
-func (s *Server) takeAllLocked(sub *subscriber, room []*frame) []*frame {
+func (s *sender) takeAllLocked(sub *subscriber, room []*frame) []*frame {
 	for entire := 0; len(room) < mostTogether && entire < mostEntire; {
 		f := s.takeLocked(sub)
 		if f == nil {
@@ -205,7 +218,7 @@ func (s *Server) takeAllLocked(sub *subscriber, room []*frame) []*frame {
 }
 
 // otherLocked is what goes before changes; nil is nothing.
-func (s *Server) otherLocked(sub *subscriber) *pb.SubscribeResponse {
+func (s *sender) otherLocked(sub *subscriber) *pb.SubscribeResponse {
 	if m := s.newsLocked(sub); m != nil {
 		return m
 	}
@@ -231,24 +244,17 @@ func (sub *subscriber) takeRefused() []*pb.RefusedRoute {
 	return out
 }
 
-// take is the change of the next service that the subscriber is not current
-// of, those that hurry first; it is taken as held from here on. Nil: there is
-// none.
-func (s *Server) take(sub *subscriber) *frame {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.takeLocked(sub)
-}
-
-func (s *Server) takeLocked(sub *subscriber) *frame {
-	now := s.now()
+// takeLocked returns the next change for sub, urgent ones first, and records it as sent. It returns
+// nil if there is none.
+func (s *sender) takeLocked(sub *subscriber) *frame {
+	now := s.acks.Now()
 	if sub.stirred > 0 {
 		s.delays.Lock()
 		s.delays.Add(now-sub.stirred, 1)
 		s.delays.Unlock()
 		sub.stirred = 0
 	}
-	for sub.open && sub.epoch == s.epoch { // otherwise it is to be welcomed anew first
+	for sub.open && sub.epoch == s.index.epoch { // otherwise it is to be welcomed anew first
 		h, urgent := sub.popLocked()
 		if h == nil {
 			return nil
@@ -268,7 +274,7 @@ func (s *Server) takeLocked(sub *subscriber) *frame {
 		if h.version.Against(t.newest.Version) == view.Newer {
 			continue // it holds a later one, which it will not give up
 		}
-		f := t.frame(base, h.digest, s.epoch)
+		f := t.frame(base, h.digest, s.index.epoch)
 		sub.claims = false
 		h.sent, h.version, h.digest = t.newest, t.newest.Version, t.digest
 		sub.sending.Store(int64(max(now, 1)))
@@ -290,4 +296,35 @@ func (sub *subscriber) popLocked() (h *holding, urgent bool) {
 		h, sub.rest = sub.rest[0], sub.rest[1:]
 	}
 	return h, false
+}
+
+// load is what there was to send since it was asked last.
+func (s *sender) load() slo.Load {
+	s.index.mu.RLock()
+	defer s.index.mu.RUnlock()
+	now := s.acks.Now()
+	out := slo.Load{Subscribers: s.index.open, Delay: s.delays.most()}
+	for _, sub := range s.index.subscribers {
+		if since := time.Duration(sub.sending.Load()); sub.open && since > 0 && now-since > time.Second {
+			out.Stuck++
+		}
+	}
+	return out
+}
+
+type delays struct {
+	sync.Mutex
+	slo.Histogram
+}
+
+// most is what nine in ten waited less than, since it was asked last.
+func (d *delays) most() time.Duration {
+	d.Lock()
+	defer d.Unlock()
+	within, over := d.Quantile(0.9)
+	d.Histogram = slo.Histogram{}
+	if over {
+		return 2 * within
+	}
+	return within
 }

@@ -7,24 +7,33 @@
 package viewstream
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Config joins a Server to its process. Functions are called from many
 // goroutines at once.
 type Config struct {
+	// Views supplies the views, and Acks must be attached to it. If both are nil, the server is the
+	// only output and creates its own.
+	Views *viewwatch.Watch
+	Acks  *acks.Tracker
 	// Peer says who is at the other end of a stream, by its certificate. What a
 	// subscriber says of itself must equal it.
 	Peer func(ctx context.Context) (role, name string, err error)
@@ -66,44 +75,23 @@ const (
 	mostOfARelay = 20_000
 )
 
-// Server serves SubscriptionService while views are published here, from Begin
-// to End.
+// Server serves SubscriptionService while the view watch is between Begin and End. It manages the
+// lifetime of streams and subscriptions.
 type Server struct {
 	pb.UnimplementedSubscriptionServiceServer
-	cfg  Config
-	gate gate
 
-	deferrals deferrals
+	Views     *viewwatch.Watch
+	Acks      *acks.Tracker
+	Admission *Admission
+	Inspector *Inspector
 
-	// mu is held for writing, except by what every stream does all the time: its
-	// sender takes changes, and its reader takes in acknowledgements. These hold it
-	// for reading, so that nobody waits for one that is slow; what either of them
-	// writes is the stream's, and its own. What they write of a topic is under the
-	// topic's lock.
-	mu          sync.RWMutex
-	leads       bool
-	epoch       view.Epoch
-	region      string
-	topics      map[string]*topic      // :: service → its views
-	subscribers map[string]*subscriber // :: key → its newest stream, open or not
-	gone        map[string][]string    // :: role/name → keys of those that left
-	forgot      time.Time
-	open        int                    // streams
-	relaysOpen  int                    // of them
-	relays      map[string]*subscriber // :: name → one that is connected and said how it is
-	population  admission.Population
-	sessions    map[string]*sessions // by service; empty at a relay
-	wave        *wave                // the latest one
-	doors       Doors
-	sentSpread  time.Duration // the jitter last sent to all subscribers
-	leaving     *leaving      // nil: subscribers are served
-	began       time.Time     // what durations are counted from
-	shed        time.Duration // how long the rest waits, where that is longer than it should
-	shedWhy     string
-	delays      delays          // of senders that could have sent, since Load was asked
-	asks        map[uint64]*ask // :: number → who waits for rosters of relays
-	asked       uint64
-	past        [3]slo.Histogram // of services that are no more, by kind
+	cfg    Config
+	index  *index
+	sender *sender
+
+	// Guarded by index.mu.
+	leads   bool
+	leaving *leaving // set by Drain
 }
 
 // New makes a Server; Register puts it on a gRPC server.
@@ -126,71 +114,61 @@ func New(cfg Config) *Server {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg, relays: map[string]*subscriber{}, topics: map[string]*topic{}, subscribers: map[string]*subscriber{}, gone: map[string][]string{}, asks: map[uint64]*ask{}, began: cfg.Clock()}
-	s.sessions = map[string]*sessions{}
-	if !cfg.Unlimited {
-		s.gate.rule = admission.New(cfg.Floor.Limit(0))
+	if cfg.Views == nil {
+		cfg.Views = &viewwatch.Watch{AllowEarlierEpochs: cfg.Relay, Log: cfg.Log}
+		cfg.Acks = acks.New(cfg.Views, acks.Config{Clock: cfg.Clock, Relay: cfg.Relay})
 	}
+	ix := &index{topics: map[string]*topic{}, subscribers: map[string]*subscriber{}, gone: map[string][]string{}}
+	s := &Server{
+		cfg: cfg, index: ix, Views: cfg.Views, Acks: cfg.Acks,
+		Admission: &Admission{index: ix, acks: cfg.Acks, atRelay: cfg.Relay, floor: cfg.Floor, relays: map[string]*subscriber{}},
+		Inspector: &Inspector{index: ix, acks: cfg.Acks, clock: cfg.Clock, asks: map[uint64]*ask{}},
+		sender:    &sender{index: ix, acks: cfg.Acks, heartbeat: cfg.Beat, viewAge: cfg.Age},
+	}
+	if !cfg.Unlimited {
+		s.Admission.gate.rule = admission.New(cfg.Floor.Limit(0))
+	}
+	cfg.Acks.AddOutput(s.sender.load)
+	// The server coalesces changes per stream and never waits for one, so it needs no queue.
+	cfg.Views.Attach(viewwatch.Consumer{Begin: s.begin, Publish: s.broadcast, Forget: s.forget, End: s.end})
 	return s
 }
 
-type delays struct {
-	sync.Mutex
-	slo.Histogram
+// Collector exports the number of open streams.
+func (s *Server) Collector() prometheus.Collector {
+	opts := prometheus.GaugeOpts{Name: "fairlead_views_streams", Help: "Open view streams on this server."}
+	return prometheus.NewGaugeFunc(opts, func() float64 {
+		s.index.mu.RLock()
+		defer s.index.mu.RUnlock()
+		return float64(s.index.open)
+	})
 }
-
-// gate lets subscribers in. It has a lock of its own: who is refused waits for
-// nobody.
-type gate struct {
-	sync.Mutex
-	rule        *admission.Gate // nil lets everyone in
-	in, refused [2]uint64       // by class
-}
-
-// now is the time since the server began.
-func (s *Server) now() time.Duration { return s.cfg.Clock().Sub(s.began) }
 
 // Register puts the service on a gRPC server.
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterSubscriptionServiceServer(r, s) }
 
 // SetRegion says of which region the views are that follow.
 func (s *Server) SetRegion(region string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.region = region
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	s.index.region = region
 }
 
-// Begin takes views and subscribers from now on, under an epoch. Streams that
-// were welcomed under another are welcomed anew: a new leader ends none. Views
-// of another incarnation are forgotten.
-func (s *Server) Begin(e view.Epoch) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.leads && e == s.epoch {
-		return
+// begin accepts subscribers under epoch e. Open streams stay open and are welcomed again.
+func (s *Server) begin(e view.Epoch) {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	for _, t := range s.index.topics {
+		clear(t.frames)
 	}
-	for name, t := range s.topics {
-		if clear(t.frames); t.newest != nil && t.newest.Epoch.Incarnation != e.Incarnation {
-			s.emptyLocked(name, t)
-		}
-	}
-	s.leads, s.epoch = true, e
-	for _, sub := range s.subscribers {
+	s.leads, s.index.epoch = true, e
+	for _, sub := range s.index.subscribers {
 		sub.stir()
 	}
 }
 
-// current says whether a view may be published now: those of the present epoch,
-// and at a relay those of an earlier one, which it may hold still.
-func (s *Server) currentLocked(e view.Epoch) bool {
-	return s.leads && (e == s.epoch || s.cfg.Relay && e.Against(s.epoch) == view.Older)
-}
-
-// Publish makes v what is sent of its service. It does not wait for anyone.
-// Views that take traffic from trouble go before others that wait to be sent.
-// What is not of the present epoch, or lower than before, is ignored. The view
-// is not to be changed afterwards.
-func (s *Server) Publish(v *view.Service, nature viewdiff.ChangeKind) {
+// broadcast queues v for its subscribers and wakes their streams.
+func (s *Server) broadcast(v *view.Service, nature viewdiff.ChangeKind) {
 	for _, sub := range s.publish(v, viewdiff.DigestOf(v), nature) { // without the lock, which all who are woken take
 		sub.stir()
 	}
@@ -198,23 +176,15 @@ func (s *Server) Publish(v *view.Service, nature viewdiff.ChangeKind) {
 
 // publish returns who has something to send now.
 func (s *Server) publish(v *view.Service, digest viewdiff.Digest, nature viewdiff.ChangeKind) (stirred []*subscriber) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.currentLocked(v.Epoch) {
-		return nil
-	}
-	t := s.topicLocked(v.Name)
-	if t.newest != nil && v.Version.Against(t.newest.Version) != view.Newer {
-		s.cfg.Log.Warn("a view that is no newer was published", "service", v.Name, "published", v.Version, "newest", t.newest.Version)
-		return nil
-	}
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	t := s.index.topicLocked(v.Name)
 	admits := t.newest == nil || !slices.Equal(t.newest.Callers, v.Callers)
-	now := s.now()
+	now := s.Acks.Now()
 	t.publish(v, digest, nature, now)
 	if admits {
 		s.admitLocked(t)
 	}
-	t.ledger.Publish(slo.NumberOf(v.Version), nature, t.callers+s.sessions[v.Name].absent(), now)
 	stirred = make([]*subscriber, 0, t.holders.count)
 	for h := range t.holders.all() {
 		if h.queueLocked(nature.Urgent(), now) {
@@ -224,71 +194,126 @@ func (s *Server) publish(v *view.Service, digest viewdiff.Digest, nature viewdif
 	return stirred
 }
 
-// Forget drops the views of a service that is no more. Who holds it keeps it.
-func (s *Server) Forget(service string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if t := s.topics[service]; t != nil {
-		s.emptyLocked(service, t)
-	}
-}
-
-// emptyLocked leaves nothing of what was published of a service.
-func (s *Server) emptyLocked(service string, t *topic) {
+// forget drops a service's views, and with them its caller policy. Subscribers keep their copies.
+func (s *Server) forget(service string) {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	t := s.index.topicLocked(service)
 	t.newest, t.recent = nil, nil
-	s.retireLocked(t)
-	t.ledger = slo.Ledger{}
 	clear(t.frames)
-	for sub := range t.barred { // there is nothing any more that they are kept from
+	for sub := range t.barred {
 		s.letInLocked(sub, t, sub.holds[service])
 	}
-	s.dropLocked(service, t)
+	s.index.dropLocked(service, t)
 }
 
-// End ends every stream with a refusal, and forgets everything: what another
+// end ends every stream with a refusal, and forgets everything: what another
 // leader publishes is not known here.
-func (s *Server) End() {
+func (s *Server) end() {
 	leader := s.cfg.Leader()
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
 	s.leads = false
-	for _, sub := range s.subscribers {
+	for _, sub := range s.index.subscribers {
 		sub.end(&pb.FollowRefusal{Reason: "no views are published here any more", Leader: leader})
 		sub.open = false // nothing is left of what it would release
 	}
-	clear(s.relays)
-	s.relaysOpen = 0
-	s.open, s.shed, s.shedWhy = 0, 0, ""
-	for _, t := range s.topics {
-		s.retireLocked(t)
+	clear(s.Admission.relays)
+	s.index.open, s.index.relaysOpen = 0, 0
+	for _, t := range s.index.topics {
+		for h := range t.holders.all() {
+			s.Acks.Leave(&h.progress, false) // it may have joined after the tracker ended
+		}
 	}
-	clear(s.topics)
-	clear(s.subscribers)
-	clear(s.gone)
-	clear(s.sessions)
-	s.wave = nil
+	clear(s.index.topics)
+	clear(s.index.subscribers)
+	clear(s.index.gone)
 }
 
-// retireLocked counts on what was measured of a service that is dropped.
-func (s *Server) retireLocked(t *topic) {
-	for k := range s.past {
-		s.past[k].Merge(&t.ledger.Latency[k])
+// turnAway ends a stream of one who is not served here. It comes before
+// admission: who is sent elsewhere takes nobody's place.
+func (s *Server) turnAway(sub *subscriber, hello *pb.SubscribeHello) bool {
+	leader := s.cfg.Leader()
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	sub.hello = hello
+	r := s.elsewhereLocked(sub, leader)
+	if r != nil {
+		sub.end(r)
+	}
+	return r != nil
+}
+
+// elsewhereLocked says where one is served who is not served here: nobody is
+// where no views are published, and callers are not while relays serve, unless
+// these were tried.
+func (s *Server) elsewhereLocked(sub *subscriber, leader string) *pb.FollowRefusal {
+	switch {
+	case !s.leads && s.cfg.Relay:
+		return &pb.FollowRefusal{Reason: "no views are held here: this relay has not heard control yet"}
+	case !s.leads:
+		return &pb.FollowRefusal{Reason: "no views are published here: this control does not lead, or has only just begun to", Leader: leader}
+	case s.leaving != nil:
+		return &pb.FollowRefusal{Reason: "this relay is about to end", Others: s.leaving.others}
+	case s.cfg.Relay || roleFirst(sub.Role) || sub.hello.GetRelaysFailed() || len(s.index.doors.Relays) == 0:
+		return nil
+	}
+	return &pb.FollowRefusal{Reason: "subscribe at a relay", Others: s.index.doors.Relays}
+}
+
+// leaving is what is told to who subscribes where nobody is served any more.
+type leaving struct{ others []string }
+
+// Drain ends every stream with a goodbye that names others, one after the other
+// in an order of chance, over a time; who comes meanwhile is sent there at once.
+// When ctx ends the rest is told at once, and to come back over what was left.
+func (s *Server) Drain(ctx context.Context, over time.Duration, others []string) {
+	s.index.mu.Lock()
+	s.leaving = &leaving{others: others}
+	var all []*subscriber
+	for _, sub := range s.index.subscribers {
+		if sub.open {
+			all = append(all, sub)
+		}
+	}
+	s.index.mu.Unlock()
+	slices.SortFunc(all, func(a, b *subscriber) int { return cmp.Compare(a.Name, b.Name) })
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	began := s.Acks.Now()
+	for i, sub := range all {
+		due := began + over*time.Duration(i)/time.Duration(len(all))
+		retry.Sleep(ctx, due-s.Acks.Now())
+		r := &pb.FollowRefusal{Reason: "this relay is about to end", Others: others}
+		if wait := due - s.Acks.Now(); wait > 0 {
+			r.Retry = durationpb.New(wait)
+		}
+		sub.end(r)
 	}
 }
 
-func (s *Server) topicLocked(service string) *topic {
-	t := s.topics[service]
-	if t == nil {
-		t = &topic{name: service, frames: map[frameKey]*frame{}, barred: map[*subscriber]struct{}{}}
-		s.topics[service] = t
-	}
-	return t
+// Left says whether every stream has ended.
+func (s *Server) Left() bool {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	return s.index.open == 0
 }
 
-// dropLocked forgets a topic that has neither a view nor subscribers.
-func (s *Server) dropLocked(service string, t *topic) (gone bool) {
-	if gone = t.newest == nil && t.holders.count == 0; gone {
-		delete(s.topics, service)
+// Wanted are the services that somebody subscribes to.
+func (s *Server) Wanted() []string {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	var out []string
+	for name, t := range s.index.topics {
+		if t.holders.count > 0 {
+			out = append(out, name)
+		}
 	}
-	return gone
+	return out
+}
+
+// Connected is how many subscribers are connected here, relays apart.
+func (s *Server) Connected() int {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	return s.index.open - s.index.relaysOpen
 }

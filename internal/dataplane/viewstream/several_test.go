@@ -34,11 +34,11 @@ func (r *raw) changes() (out []viewdiff.Change) {
 
 func TestWhoKnowsOfSeveralIsSentAllThatItLacksInOneMessage(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	published := map[string]*view.Service{}
 	for i, name := range []string{"a", "b", "c"} {
 		published[name] = published1(name, uint64(i+1))
-		s.Publish(published[name], viewdiff.Adds)
+		s.Views.Publish(published[name], viewdiff.Adds)
 	}
 	got := subscribe(t, dial(), "g", nil).welcome().add("a", "b", "c").changes()
 	if len(got) != 3 {
@@ -55,7 +55,7 @@ func published1(name string, counter uint64) *view.Service { return published(fi
 
 func TestAStalledSubscriberIsSentOneChangeOfEachServiceFromWhatItHolds(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	services := []string{"a", "b", "c"}
 	counter := uint64(0)
 	publish := func() {
@@ -63,7 +63,7 @@ func TestAStalledSubscriberIsSentOneChangeOfEachServiceFromWhatItHolds(t *testin
 			counter++
 			v := published(first, name, counter, 1)
 			v.Endpoints[0].Zone = fmt.Sprint(counter, strings.Repeat(" ", 40<<10))
-			s.Publish(v, viewdiff.Withdraws)
+			s.Views.Publish(v, viewdiff.Withdraws)
 		}
 	}
 	publish()

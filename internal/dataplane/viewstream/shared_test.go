@@ -9,7 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -26,7 +28,7 @@ func published(service string, counter uint64, endpoints int) *view.Service {
 
 // entered is a subscriber without a stream.
 func entered(s *Server, name string, holds ...*view.Service) *subscriber {
-	sub := &subscriber{s: s, role: "gateway", name: name, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
+	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
 	s.enter(sub, &pb.SubscribeHello{Name: name})
 	for _, v := range holds {
 		held := &pb.Subscription{Service: v.Name, Held: wire.HeldProto(v.Version, viewdiff.DigestOf(v).String())}
@@ -42,13 +44,13 @@ func entered(s *Server, name string, holds ...*view.Service) *subscriber {
 
 func TestAChangeIsEncodedOnceForAllWhoHoldTheSame(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	one, two := published("a", 1, 3), published("a", 2, 4)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	// Two by what they say that they hold, one by what it was sent, two with nothing.
 	x, y, z := entered(s, "x", one), entered(s, "y", one), entered(s, "z", &view.Service{Name: "a"})
 	s.take(z)
-	s.Publish(two, viewdiff.Adds)
+	s.Views.Publish(two, viewdiff.Adds)
 	f := s.take(x)
 	if f == nil || f != s.take(y) || f != s.take(z) {
 		t.Error("a change from one version to another is not shared")
@@ -64,14 +66,14 @@ func TestAChangeIsEncodedOnceForAllWhoHoldTheSame(t *testing.T) {
 
 func TestWhatIsUrgentGoesBeforeWhatWaits(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	x := entered(s, "x", &view.Service{Name: "a"}, &view.Service{Name: "b"}, &view.Service{Name: "c"})
 	for s.take(x) != nil {
 	}
-	s.Publish(published("a", 1, 1), viewdiff.Adds)
-	s.Publish(published("b", 2, 1), viewdiff.Adds)
-	s.Publish(published("c", 3, 1), viewdiff.Withdraws)
-	s.Publish(published("b", 4, 1), viewdiff.Withdraws)
+	s.Views.Publish(published("a", 1, 1), viewdiff.Adds)
+	s.Views.Publish(published("b", 2, 1), viewdiff.Adds)
+	s.Views.Publish(published("c", 3, 1), viewdiff.Withdraws)
+	s.Views.Publish(published("b", 4, 1), viewdiff.Withdraws)
 	var got []string
 	for f := s.take(x); f != nil; f = s.take(x) {
 		got = append(got, fmt.Sprint(f.to.Name, f.to.Version.Counter))
@@ -84,21 +86,21 @@ func TestWhatIsUrgentGoesBeforeWhatWaits(t *testing.T) {
 // takeAll is what one message would have.
 func (s *Server) takeAll(sub *subscriber) []*frame {
 	var room [mostTogether]*frame
-	frames, _, _ := s.next(sub, room[:0])
+	frames, _, _ := s.sender.next(sub, room[:0])
 	return frames
 }
 
 func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	all := []*view.Service{{Name: "a"}, {Name: "b"}, {Name: "c"}}
 	x, y := entered(s, "x", all...), entered(s, "y", all...)
-	s.next(x, nil) // the welcome
-	s.next(y, nil)
-	s.Publish(published("a", 1, 1), viewdiff.Adds)
-	s.Publish(published("b", 2, 2), viewdiff.Adds)
-	s.Publish(published("c", 3, 3), viewdiff.Withdraws)
-	s.Publish(published("b", 4, 4), viewdiff.Withdraws)
+	s.sender.next(x, nil) // the welcome
+	s.sender.next(y, nil)
+	s.Views.Publish(published("a", 1, 1), viewdiff.Adds)
+	s.Views.Publish(published("b", 2, 2), viewdiff.Adds)
+	s.Views.Publish(published("c", 3, 3), viewdiff.Withdraws)
+	s.Views.Publish(published("b", 4, 4), viewdiff.Withdraws)
 	mine, others := s.takeAll(x), s.takeAll(y)
 	m, err := together(mine)
 	if err != nil {
@@ -138,13 +140,13 @@ func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 
 func TestOneMessageIsBounded(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	for _, c := range []struct{ services, endpoints, together int }{{3, 10, 3}, {40, 10, mostTogether}, {40, mostEntire / 4, 4}, {40, 2 * mostEntire, 1}} {
 		x := entered(s, "x")
-		s.next(x, nil)
+		s.sender.next(x, nil)
 		for i := range c.services {
 			v := published(fmt.Sprint(c, i), 1, c.endpoints)
-			s.Publish(v, viewdiff.Adds)
+			s.Views.Publish(v, viewdiff.Adds)
 			if err := s.obey(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: v.Name}}}}}); err != nil {
 				t.Fatal(err)
 			}
@@ -157,28 +159,28 @@ func TestOneMessageIsBounded(t *testing.T) {
 
 func TestKeptViewsAreBounded(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	for n := range uint64(200) {
-		s.Publish(published("small", n+1, 1), viewdiff.Adds)
+		s.Views.Publish(published("small", n+1, 1), viewdiff.Adds)
 		if n < 5 {
-			s.Publish(published("large", n+1, mostEndpoints/3), viewdiff.Adds)
+			s.Views.Publish(published("large", n+1, viewwatch.MaxHistoryEndpoints/3), viewdiff.Adds)
 		}
 	}
-	if small, large := len(s.topics["small"].recent), len(s.topics["large"].recent); small != mostRecent || large != 3 {
+	if small, large := len(s.index.topics["small"].recent), len(s.index.topics["large"].recent); small != viewwatch.MaxHistoryViews || large != 3 {
 		t.Errorf("%d of the small service and %d of the large one are kept", small, large)
 	}
 	x := entered(s, "x", &view.Service{Name: "nobody publishes it"})
 	s.leave(x)
-	s.Forget("small")
-	s.Forget("large")
-	if len(s.topics) != 0 {
-		t.Errorf("%d topics are left of nothing", len(s.topics))
+	s.Views.Forget("small")
+	s.Views.Forget("large")
+	if len(s.index.topics) != 0 {
+		t.Errorf("%d topics are left of nothing", len(s.index.topics))
 	}
 }
 
 func TestWhoDoesNotTakeItsAnswersIsLetGo(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	x := entered(s, "x")
 	var err error
 	for n := 0; err == nil && n < 2*mostWaiting; n++ {
@@ -191,27 +193,27 @@ func TestWhoDoesNotTakeItsAnswersIsLetGo(t *testing.T) {
 
 func TestTheProcessesOfOneServiceHoldViewsBesideEachOtherAndEachIsOneSubscriber(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	enter := func(role, session string) (sub *subscriber, ended *bool) {
 		ended = new(bool)
-		sub = &subscriber{s: s, role: role, name: "web", wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() { *ended = true }}
+		sub = &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() { *ended = true }}
 		s.enter(sub, &pb.SubscribeHello{Name: "web", Session: session})
 		return sub, ended
 	}
 	one, oneEnded := enter("service", "1")
 	_, twoEnded := enter("service", "2")
-	if len(s.Subscribers()) != 2 || *oneEnded || *twoEnded {
-		t.Fatalf("%d subscribers, ended %v and %v", len(s.Subscribers()), *oneEnded, *twoEnded)
+	if len(s.Inspector.Subscribers()) != 2 || *oneEnded || *twoEnded {
+		t.Fatalf("%d subscribers, ended %v and %v", len(s.Inspector.Subscribers()), *oneEnded, *twoEnded)
 	}
-	if _, _ = enter("service", "1"); !*oneEnded || len(s.Subscribers()) != 2 {
-		t.Errorf("the same process again: ended %v, %d subscribers", *oneEnded, len(s.Subscribers()))
+	if _, _ = enter("service", "1"); !*oneEnded || len(s.Inspector.Subscribers()) != 2 {
+		t.Errorf("the same process again: ended %v, %d subscribers", *oneEnded, len(s.Inspector.Subscribers()))
 	}
 	s.leave(one) // the stream that was replaced
 	for n := range 100 {
 		sub, _ := enter("service", fmt.Sprintf("restarted-%d", n))
 		s.leave(sub)
 	}
-	if n := len(s.Subscribers()); n > 3 {
+	if n := len(s.Inspector.Subscribers()); n > 3 {
 		t.Errorf("%d are remembered of one that starts again and again", n)
 	}
 	_, gatewayEnded := enter("gateway", "1")
@@ -222,13 +224,13 @@ func TestTheProcessesOfOneServiceHoldViewsBesideEachOtherAndEachIsOneSubscriber(
 
 func TestBeatsAreFewerWhereThereAreManySubscribers(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
+	s.Views.Begin(epoch)
 	for _, c := range []struct {
 		open int
 		next time.Duration
 	}{{2, time.Second}, {1000, time.Second}, {7000, 7 * time.Second}, {60_000, longestBeat}} {
-		s.open = c.open
-		if m, next := s.beat(); next != c.next || m.GetNextMs() != uint32(c.next.Milliseconds()) {
+		s.index.open = c.open
+		if m, next := s.sender.beat(); next != c.next || m.GetNextMs() != uint32(c.next.Milliseconds()) {
 			t.Errorf("of %d: the next comes after %s, and %d ms are told", c.open, next, m.GetNextMs())
 		}
 	}
@@ -236,8 +238,8 @@ func TestBeatsAreFewerWhereThereAreManySubscribers(t *testing.T) {
 
 func TestWhoCameTogetherIsToldTogetherAndWhoLeftIsNotTold(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
-	s.Publish(published("a", 1, 3), viewdiff.Adds)
+	s.Views.Begin(epoch)
+	s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
 	var all []*subscriber
 	for i := range 6 {
 		all = append(all, entered(s, fmt.Sprint(i), &view.Service{Name: "a"}))
@@ -263,12 +265,12 @@ func TestWhoCameTogetherIsToldTogetherAndWhoLeftIsNotTold(t *testing.T) {
 
 func TestWhoTakesAChangeOrAcknowledgesOneWaitsForNobodyWhoDoesSo(t *testing.T) {
 	s := New(Config{})
-	s.Begin(epoch)
-	s.Publish(published("a", 1, 3), viewdiff.Adds)
+	s.Views.Begin(epoch)
+	s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
 	x := entered(s, "x", &view.Service{Name: "a"})
-	s.next(x, nil) // the welcome
-	s.mu.RLock()   // as another that does so, and is slow
-	defer s.mu.RUnlock()
+	s.sender.next(x, nil) // the welcome
+	s.index.mu.RLock()    // as another that does so, and is slow
+	defer s.index.mu.RUnlock()
 	done := make(chan error)
 	go func() {
 		if got := len(s.takeAll(x)); got != 1 {
@@ -278,10 +280,16 @@ func TestWhoTakesAChangeOrAcknowledgesOneWaitsForNobodyWhoDoesSo(t *testing.T) {
 	}()
 	select {
 	case err := <-done:
-		if err != nil || x.holds["a"].applied.Counter != 1 {
-			t.Errorf("version %s is acknowledged: %v", x.holds["a"].applied, err)
+		if err != nil || x.holds["a"].progress.Applied().Counter != 1 {
+			t.Errorf("version %s is acknowledged: %v", x.holds["a"].progress.Applied(), err)
 		}
 	case <-time.After(20 * time.Second):
 		t.Error("it waits")
 	}
+}
+
+func (s *Server) take(sub *subscriber) *frame {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	return s.sender.takeLocked(sub)
 }

@@ -2,9 +2,10 @@ package viewstream
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"io"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
@@ -36,12 +37,12 @@ const (
 // the subscriber says, and a sender sends, and nobody else does once it runs.
 // What it holds is guarded by the server's lock.
 type subscriber struct {
-	s          *Server
-	role, name string
-	stream     pb.SubscriptionService_SubscribeServer
-	ctx        context.Context // ends with the stream, or when it is ended from here
-	cancel     context.CancelFunc
-	wake       chan struct{} // holds one: there is something to send
+	acks.Subscriber
+	s      *Server
+	stream pb.SubscriptionService_SubscribeServer
+	ctx    context.Context // ends with the stream, or when it is ended from here
+	cancel context.CancelFunc
+	wake   chan struct{} // holds one: there is something to send
 
 	hello   *pb.SubscribeHello
 	epoch   view.Epoch // of the welcome
@@ -61,9 +62,7 @@ type subscriber struct {
 	stirred  time.Duration      // when it was given something while it had nothing to send; 0 is not
 	sending  atomic.Int64       // since when it sends a view, as a time.Duration; 0 is not
 
-	id      uint64      // see sessionID
 	closing atomic.Bool // it half-closed the stream and will not reconnect
-	wave    *wave       // set when the stream ends, if it or its subscribers are expected back
 
 	once    sync.Once
 	refusal *pb.FollowRefusal // why it was ended from here, written before cancel
@@ -78,6 +77,8 @@ type holding struct {
 	before, after *holding
 	dropped       bool // no longer wanted
 
+	refusedAtRelay int32 // for a relay: its subscribers that the service's policy refuses
+
 	version view.Version // as it said, or as was sent since
 	digest  viewdiff.Digest
 	sent    *view.Service // nil: what it holds is only known by what it said
@@ -87,13 +88,8 @@ type holding struct {
 	barred bool          // by the service's policy: nothing is sent, and nothing owed
 	since  time.Duration // that it is; it may pick by what it applied still
 
-	applied   view.Version
+	progress  acks.Subscription
 	objection string
-	owes      slo.Number // what came after it is to be acknowledged
-	tally     tally      // a relay's, of its subscribers
-
-	relayed  map[uint64]int // for a relay's subscription: its connections by session ID
-	reported bool           // at a relay: the leader has been sent this session
 }
 
 // Subscribe serves one subscriber until either side ends it.
@@ -105,7 +101,7 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	if err := stream.SendHeader(nil); err != nil { // says that this control lives
 		return err
 	}
-	sub := &subscriber{s: s, role: role, name: name, stream: stream, wake: make(chan struct{}, 1), holds: map[string]*holding{}}
+	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, wake: make(chan struct{}, 1), holds: map[string]*holding{}}
 	sub.ctx, sub.cancel = context.WithCancel(stream.Context())
 	defer sub.cancel()
 	defer s.leave(sub)
@@ -155,11 +151,11 @@ func (sub *subscriber) read(greeted chan<- struct{}) error {
 	switch {
 	case hello == nil:
 		return status.Error(codes.InvalidArgument, "the first message must be hello")
-	case hello.GetName() != sub.name:
-		return status.Errorf(codes.PermissionDenied, "%q may not subscribe as %q", sub.name, hello.GetName())
+	case hello.GetName() != sub.Name:
+		return status.Errorf(codes.PermissionDenied, "%q may not subscribe as %q", sub.Name, hello.GetName())
 	}
 	if !sub.s.turnAway(sub, hello) {
-		if err := sub.s.admit(sub.role, hello); err != nil {
+		if err := sub.s.Admission.admit(sub.Role, hello); err != nil {
 			return err
 		}
 		sub.s.enter(sub, hello)
@@ -204,10 +200,10 @@ func (sub *subscriber) end(r *pb.FollowRefusal) {
 // published.
 func (s *Server) enter(sub *subscriber, hello *pb.SubscribeHello) {
 	leader := s.cfg.Leader()
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
 	now := s.cfg.Clock()
-	sub.hello, sub.heard, sub.epoch = hello, now, s.epoch
+	sub.hello, sub.heard, sub.epoch = hello, now, s.index.epoch
 	if sub.left { // it said hello too late
 		return
 	}
@@ -215,58 +211,39 @@ func (s *Server) enter(sub *subscriber, hello *pb.SubscribeHello) {
 		sub.end(r)
 		return
 	}
-	if old := s.subscribers[sub.key()]; old != nil {
+	if old := s.index.subscribers[sub.key()]; old != nil {
 		old.end(&pb.FollowRefusal{Reason: "another stream of this subscriber replaced this one"})
 	}
-	s.forgetLocked(now)
-	s.replaceLocked(sub)
-	sub.id = sessionID(sub.key())
+	s.index.forgetLocked(now)
+	s.index.replaceLocked(sub)
+	sub.Session = sessionID(sub.key())
 	sub.open, sub.claims = true, hello.GetHoldsNothing()
-	s.open++
-	if sub.relays() {
-		s.relaysOpen++
+	s.index.open++
+	if sub.IsRelay() {
+		s.index.relaysOpen++
 	}
-	s.countLocked()
-	s.cfg.Log.Info("a subscriber is connected", "role", sub.role, "name", sub.name, "library", hello.GetLibrary())
+	s.Admission.countLocked()
+	s.cfg.Log.Info("a subscriber is connected", "role", sub.Role, "name", sub.Name, "library", hello.GetLibrary())
 }
 
 // key tells subscribers apart. Each gateway and relay has a name of its own; of a
 // caller or a service there may be many processes under one.
 func (sub *subscriber) key() string {
-	switch sub.role {
+	switch sub.Role {
 	case "gateway", "relay":
-		return sub.who()
+		return sub.Identity()
 	}
-	return sub.who() + "/" + sub.hello.GetSession()
-}
-
-func (sub *subscriber) who() string { return sub.role + "/" + sub.name }
-
-// replaceLocked enters a subscriber in the place of those of its name that left:
-// whoever starts again and again under new sessions is remembered once.
-func (s *Server) replaceLocked(sub *subscriber) {
-	for _, key := range s.gone[sub.who()] {
-		s.eraseLocked(key)
-	}
-	delete(s.gone, sub.who())
-	s.subscribers[sub.key()] = sub
-}
-
-// eraseLocked forgets one that left, unless it came back.
-func (s *Server) eraseLocked(key string) {
-	if sub := s.subscribers[key]; sub != nil && !sub.open {
-		delete(s.subscribers, key)
-	}
+	return sub.Identity() + "/" + sub.hello.GetSession()
 }
 
 // leave keeps what is known of a subscriber, for people.
 func (s *Server) leave(sub *subscriber) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
 	if sub.left = true; sub.open {
 		s.releaseLocked(sub)
-		s.gone[sub.who()] = append(s.gone[sub.who()], sub.key())
-		s.cfg.Log.Info("a subscriber is no longer connected", "role", sub.role, "name", sub.name)
+		s.index.gone[sub.Identity()] = append(s.index.gone[sub.Identity()], sub.key())
+		s.cfg.Log.Info("a subscriber is no longer connected", "role", sub.Role, "name", sub.Name)
 	}
 }
 
@@ -274,20 +251,20 @@ func (s *Server) leave(sub *subscriber) {
 func (s *Server) releaseLocked(sub *subscriber) {
 	sub.open, sub.urgent, sub.rest, sub.refused, sub.asks = false, nil, nil, nil, nil
 	sub.stirred = 0
-	if sub.relays() {
-		sub.wave = s.joinWaveLocked(int(min(sub.state.GetSubscribers(), mostAtRelay)))
+	if sub.IsRelay() {
+		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.state.GetSubscribers(), mostAtRelay)))
 	} else if !sub.closing.Load() {
-		sub.wave = s.joinWaveLocked(1)
+		s.Acks.ExpectReconnect(&sub.Subscriber, 1)
 	}
-	s.open--
-	if sub.relays() {
-		s.relaysOpen--
+	s.index.open--
+	if sub.IsRelay() {
+		s.index.relaysOpen--
 	}
-	if s.relays[sub.name] == sub {
-		delete(s.relays, sub.name)
+	if s.Admission.relays[sub.Name] == sub {
+		delete(s.Admission.relays, sub.Name)
 	}
-	s.countLocked()
-	s.unaskLocked(sub)
+	s.Admission.countLocked()
+	s.Inspector.unaskLocked(sub)
 	for name, h := range sub.holds {
 		h.sent = nil
 		s.unlistLocked(name, h)
@@ -297,37 +274,11 @@ func (s *Server) releaseLocked(sub *subscriber) {
 // unlistLocked has nothing more sent of a service.
 func (s *Server) unlistLocked(service string, h *holding) {
 	t := h.topic
-	if h.listed {
-		h.sub.leaveLocked(t, h)
-	}
+	s.Acks.Leave(&h.progress, !h.version.Zero())
 	t.holders.remove(h)
 	delete(t.barred, h.sub)
-	if s.topics[service] == t && s.dropLocked(service, t) {
+	if s.index.topics[service] == t && s.index.dropLocked(service, t) {
 		s.cfg.Left(service)
-	}
-}
-
-// remembered is for how long it is known what a subscriber held that left.
-const remembered = time.Hour
-
-// forgetEvery is how often those are looked for that left long ago: many come at
-// once.
-const forgetEvery = time.Minute
-
-func (s *Server) forgetLocked(now time.Time) {
-	if now.Sub(s.forgot) < forgetEvery {
-		return
-	}
-	s.forgot = now
-	for key, sub := range s.subscribers {
-		if !sub.open && now.Sub(sub.heard) > remembered {
-			s.eraseLocked(key)
-		}
-	}
-	for who, keys := range s.gone {
-		if s.gone[who] = slices.DeleteFunc(keys, func(key string) bool { return s.subscribers[key] == nil }); len(s.gone[who]) == 0 {
-			delete(s.gone, who)
-		}
 	}
 }
 
@@ -337,21 +288,24 @@ func (s *Server) obey(sub *subscriber, m *pb.SubscribeRequest) error {
 		s.hear(sub, m.GetApplied().GetViews())
 		return nil
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
 	if !sub.open {
 		return nil
 	}
 	sub.heard = s.cfg.Clock()
+	if !sub.IsRelay() && (m.GetTally() != nil || m.GetRelay() != nil || m.GetRoster() != nil) {
+		return status.Errorf(codes.PermissionDenied, "%s is not a relay and cannot report for other subscribers", sub.Identity())
+	}
 	switch m := m.GetMessage().(type) {
 	case *pb.SubscribeRequest_Edit:
 		return s.editLocked(sub, m.Edit)
 	case *pb.SubscribeRequest_Tally:
-		return s.tallyLocked(sub, m.Tally)
+		sub.applyTallyLocked(s.Acks, m.Tally)
 	case *pb.SubscribeRequest_Relay:
-		return s.stateLocked(sub, m.Relay)
+		s.Admission.stateLocked(sub, m.Relay)
 	case *pb.SubscribeRequest_Roster:
-		return s.rosterLocked(sub, m.Roster)
+		s.Inspector.rosterLocked(sub, m.Roster)
 	case *pb.SubscribeRequest_Hello:
 		return status.Error(codes.InvalidArgument, "hello is said once")
 	}
@@ -360,15 +314,14 @@ func (s *Server) obey(sub *subscriber, m *pb.SubscribeRequest) error {
 
 // hear takes in that a subscriber lives, and what it picks by now.
 func (s *Server) hear(sub *subscriber, applied []*pb.AppliedView) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+	s.index.mu.RLock()
+	defer s.index.mu.RUnlock()
 	if !sub.open {
 		return
 	}
 	sub.heard = s.cfg.Clock()
-	now := sub.heard.Sub(s.began)
 	for _, a := range applied {
-		s.appliedLocked(sub, a, now)
+		s.appliedLocked(sub, a)
 	}
 }
 
@@ -412,7 +365,7 @@ func (s *Server) mayLocked(sub *subscriber, service string) *pb.RefusedRoute {
 		return &pb.RefusedRoute{Reason: "it has no name"}
 	case validate.Identifier(service) != nil:
 		return &pb.RefusedRoute{Reason: "the service name is too long or not printable"}
-	case sub.holds[service] == nil && len(sub.holds) >= MostServices && (!sub.relays() || len(sub.holds) >= mostOfARelay):
+	case sub.holds[service] == nil && len(sub.holds) >= MostServices && (!sub.IsRelay() || len(sub.holds) >= mostOfARelay):
 		return full("a subscriber holds at most 2,000 services")
 	}
 	if s.cfg.Has != nil {
@@ -424,7 +377,7 @@ func (s *Server) mayLocked(sub *subscriber, service string) *pb.RefusedRoute {
 }
 
 func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
-	t := s.topicLocked(a.GetService())
+	t := s.index.topicLocked(a.GetService())
 	h := sub.holds[a.GetService()]
 	if h == nil {
 		h = &holding{sub: sub, topic: t}
@@ -432,37 +385,41 @@ func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
 	}
 	h.version, h.sent, h.objection, h.barred = wire.Version(a.GetHeld().GetVersion()), nil, "", false
 	var err error
-	if h.digest, err = viewdiff.ParseDigest(a.GetHeld().GetDigest()); err != nil || h.version.Incarnation != s.epoch.Incarnation {
+	if h.digest, err = viewdiff.ParseDigest(a.GetHeld().GetDigest()); err != nil || h.version.Incarnation != s.index.epoch.Incarnation {
 		h.version = view.Version{} // it holds something that is not known here
 	}
-	h.applied = h.version
 	if !s.admittedLocked(sub, t, a.GetService()) {
+		s.Acks.Ack(&h.progress, h.version) // not joined, so this only records the version
 		return
 	}
-	if !h.listed {
-		sub.joinLocked(t, h)
-		t.holders.add(h)
-	}
-	if h.queueLocked(false, s.now()) {
+	s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.version)
+	t.holders.add(h)
+	if h.queueLocked(false, s.Acks.Now()) {
 		sub.stir()
 	}
 }
 
-func (s *Server) appliedLocked(sub *subscriber, a *pb.AppliedView, now time.Duration) {
+func (s *Server) appliedLocked(sub *subscriber, a *pb.AppliedView) {
 	h := sub.holds[a.GetService()]
 	if h == nil || h.topic.newest == nil {
 		return
 	}
 	t := h.topic
-	v := view.Version{Region: s.region, Incarnation: sub.epoch.Incarnation, Epoch: a.GetEpoch(), Counter: a.GetCounter()}
+	v := view.Version{Region: s.index.region, Incarnation: sub.epoch.Incarnation, Epoch: a.GetEpoch(), Counter: a.GetCounter()}
 	if v.Against(t.newest.Version) == view.Newer || h.barred && v.Against(h.version) == view.Newer {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	h.applied, h.objection = v, a.GetObjection()
-	if h.barred { // what was on its way when it was refused
-		return
+	if h.barred { // outside the tracker, and read by topic.refusedLocked
+		t.mu.Lock()
+		defer t.mu.Unlock()
 	}
-	sub.acknowledgeLocked(t, h, slo.NumberOf(v), now)
+	h.objection = a.GetObjection()
+	s.Acks.Ack(&h.progress, v)
+}
+
+// sessionID identifies a subscriber process at every server. The key includes the authenticated
+// identity, so a subscriber cannot return or close on behalf of another identity.
+func sessionID(key string) uint64 {
+	sum := sha256.Sum256([]byte(key))
+	return binary.BigEndian.Uint64(sum[:])
 }

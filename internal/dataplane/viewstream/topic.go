@@ -1,20 +1,18 @@
 package viewstream
 
 import (
-	"slices"
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // topic is one service's views: the newest, and earlier ones that subscribers
 // may come back with.
 type topic struct {
-	// mu guards frames, the ledger and what holders acknowledged, where the
-	// server's lock is held for reading.
+	// mu guards frames and the versions of barred subscribers while index.mu is held for reading.
 	mu sync.Mutex
 
 	name    string
@@ -25,38 +23,18 @@ type topic struct {
 	frames  map[frameKey]*frame
 	holders holders
 	barred  map[*subscriber]struct{} // that hold nothing, by its policy
-	ledger  slo.Ledger
-	callers int // who routes by it: subscribers, and those of relays
-
-	// At a relay, the IDs of sessions whose end has not been reported to the leader yet.
-	closed, lost []uint64
 }
 
 type retained struct {
 	view   *view.Service
 	digest viewdiff.Digest
 	nature viewdiff.ChangeKind // of the way from the one before
-	at     time.Duration       // when it was published
 }
-
-const (
-	// mostRecent views of a service are kept, and mostEndpoints of them
-	// together: who comes back with an older one is sent everything.
-	mostRecent    = 64
-	mostEndpoints = 50_000
-)
 
 func (t *topic) publish(v *view.Service, digest viewdiff.Digest, nature viewdiff.ChangeKind, now time.Duration) {
 	t.newest, t.digest, t.at = v, digest, now
-	t.recent = append(t.recent, retained{v, digest, nature, now})
-	kept, endpoints := 0, 0
-	for _, r := range slices.Backward(t.recent) {
-		if endpoints += len(r.view.Endpoints); kept > 0 && (kept == mostRecent || endpoints > mostEndpoints) {
-			break
-		}
-		kept++
-	}
-	t.recent = slices.Clone(t.recent[len(t.recent)-kept:])
+	t.recent = viewwatch.TrimHistory(append(t.recent, retained{v, digest, nature}),
+		func(r retained) *view.Service { return r.view })
 	clear(t.frames)
 }
 

@@ -17,21 +17,21 @@ import (
 
 func TestASubscriberIsSentTheServicesThatItNamesWhileItNamesThem(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "a", 1, 3), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a", "b")
 	if c := r.change(); c.Service != "a" || !c.Full() || len(c.Put) != 3 {
 		t.Errorf("first: %+v", c)
 	}
-	s.Publish(published(first, "c", 2, 1), viewdiff.Adds)
-	s.Publish(published(first, "b", 3, 1), viewdiff.Adds)
+	s.Views.Publish(published(first, "c", 2, 1), viewdiff.Adds)
+	s.Views.Publish(published(first, "b", 3, 1), viewdiff.Adds)
 	if c := r.change(); c.Service != "b" || !c.Full() {
 		t.Errorf("of one that was published later: %+v", c)
 	}
 	r.edit(&pb.SubscriptionEdit{Drop: []string{"a"}})
-	eventually(t, "it is dropped", func() bool { return len(s.Holders("a")) == 0 })
-	s.Publish(published(first, "a", 4, 2), viewdiff.Adds)
-	s.Publish(published(first, "b", 5, 2), viewdiff.Adds)
+	eventually(t, "it is dropped", func() bool { return len(s.Inspector.Holders("a")) == 0 })
+	s.Views.Publish(published(first, "a", 4, 2), viewdiff.Adds)
+	s.Views.Publish(published(first, "b", 5, 2), viewdiff.Adds)
 	if c := r.change(); c.Service != "b" || len(c.Put) != 1 {
 		t.Errorf("after a was dropped: %+v", c)
 	}
@@ -42,10 +42,10 @@ func TestASubscriberIsSentTheServicesThatItNamesWhileItNamesThem(t *testing.T) {
 
 func TestWhoIsBehindIsSentOneChangeFromTheVersionThatItHolds(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(second)
+	s.Views.Begin(second)
 	one, two, three := published(second, "a", 1, 9), published(second, "a", 2, 5), published(second, "a", 3, 10)
 	for _, v := range []*view.Service{one, two, three} {
-		s.Publish(v, viewdiff.Adds)
+		s.Views.Publish(v, viewdiff.Adds)
 	}
 	foreign := published(view.Epoch{Incarnation: "other", Number: 1}, "a", 1, 9)
 	forged := published(second, "a", 2, 4)
@@ -75,14 +75,14 @@ func TestWhoIsBehindIsSentOneChangeFromTheVersionThatItHolds(t *testing.T) {
 func TestWhoIsCurrentAfterAChangeOfLeaderIsSentOnlyTheNewNumber(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	held := published(first, "payments", 812, 300)
-	s.Begin(second)
-	s.Publish(published(second, "payments", 4, 300), viewdiff.Adds)
+	s.Views.Begin(second)
+	s.Views.Publish(published(second, "payments", 4, 300), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(held)
 	m := r.next()
 	if n := proto.Size(m); m.GetChange() == nil || n+5 > 100 { // 5 bytes are gRPC's own
 		t.Errorf("sent %d bytes: %v", n, m)
 	}
-	s.Publish(published(second, "payments", 5, 301), viewdiff.Adds)
+	s.Views.Publish(published(second, "payments", 5, 301), viewdiff.Adds)
 	if c := r.change(); c.Full() || len(c.Put) != 1 || c.Base.Counter != 4 {
 		t.Errorf("then: %+v", c)
 	}
@@ -90,10 +90,10 @@ func TestWhoIsCurrentAfterAChangeOfLeaderIsSentOnlyTheNewNumber(t *testing.T) {
 
 func TestWhoHoldsTheNewestIsSentNothing(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	a := published(first, "a", 1, 3)
-	s.Publish(a, viewdiff.Adds)
-	s.Publish(published(first, "b", 2, 1), viewdiff.Adds)
+	s.Views.Publish(a, viewdiff.Adds)
+	s.Views.Publish(published(first, "b", 2, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(a).add("b")
 	if c := r.change(); c.Service != "b" {
 		t.Errorf("sent %+v", c)
@@ -105,8 +105,8 @@ func TestWhoHoldsTheNewestIsSentNothing(t *testing.T) {
 
 func TestASubscriberThatLostItsPlaceAsksForTheWholeView(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "a", 1, 3), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a")
 	r.change()
 	if c := r.add("a").change(); !c.Full() || len(c.Put) != 3 {
@@ -116,8 +116,8 @@ func TestASubscriberThatLostItsPlaceAsksForTheWholeView(t *testing.T) {
 
 func TestNamesThatNobodySubscribesToAnyMoreTakeNoRoom(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome()
 	for round := range 10 {
 		var names []string
@@ -128,14 +128,14 @@ func TestNamesThatNobodySubscribesToAnyMoreTakeNoRoom(t *testing.T) {
 		r.edit(&pb.SubscriptionEdit{Drop: names})
 	}
 	r.add("a").change()
-	if known := s.Tallies(); len(known) != 1 {
+	if known := s.Inspector.Tallies(); len(known) != 1 {
 		t.Errorf("%d services are known", len(known))
 	}
 }
 
 func TestMoreServicesThanOneMayHoldAreRefusedByName(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	names := []string{""}
 	for i := range 10_000 {
 		names = append(names, fmt.Sprintf("s%05d", i))
@@ -150,8 +150,8 @@ func TestMoreServicesThanOneMayHoldAreRefusedByName(t *testing.T) {
 	if refused[""] != "it has no name" || !strings.Contains(refused["s09999"], "at most 2,000") || refused["s01999"] != "" {
 		t.Errorf("refused %d: %q, %q, %q", len(refused), refused[""], refused["s09999"], refused["s01999"])
 	}
-	s.Publish(published(first, "s02000", 1, 1), viewdiff.Adds)
-	s.Publish(published(first, "s01999", 2, 1), viewdiff.Adds)
+	s.Views.Publish(published(first, "s02000", 1, 1), viewdiff.Adds)
+	s.Views.Publish(published(first, "s01999", 2, 1), viewdiff.Adds)
 	if c := r.change(); c.Service != "s01999" {
 		t.Errorf("sent %s", c.Service)
 	}
@@ -163,8 +163,8 @@ func TestMoreServicesThanOneMayHoldAreRefusedByName(t *testing.T) {
 
 func TestAStalledSubscriberNeverDelaysAnother(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	stalled := subscribe(t, dial(), "stalled", nil).welcome().add("a")
 	stalled.change()
 	reads := subscribe(t, dial(), "reads", nil).welcome().add("a")
@@ -173,7 +173,7 @@ func TestAStalledSubscriberNeverDelaysAnother(t *testing.T) {
 	for n := uint64(2); n <= last; n++ {
 		v := published(first, "a", n, 1)
 		v.Endpoints[0].Zone = fmt.Sprint(n, strings.Repeat(" ", 100<<10))
-		s.Publish(v, viewdiff.Withdraws)
+		s.Views.Publish(v, viewdiff.Withdraws)
 		if c := reads.change(); c.To.Counter != n {
 			t.Fatalf("version %d was published, %s came", n, c.To)
 		}
@@ -193,9 +193,9 @@ func TestAStalledSubscriberNeverDelaysAnother(t *testing.T) {
 
 func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(second)
+	s.Views.Begin(second)
 	one := published(second, "a", 1, 3)
-	s.Publish(one, viewdiff.Adds)
+	s.Views.Publish(one, viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().holding(published(first, "a", 9, 3))
 	eventually(t, "it is known by what it says that it holds", func() bool { return holders(s, "a") == "g 1/9" })
 	r.change()
@@ -203,15 +203,15 @@ func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 	eventually(t, "it acknowledges", func() bool { return holders(s, "a") == "g 2/1 current" })
 	r.applied(published(second, "a", 7, 3), "")
 	r.add("b")
-	eventually(t, "what it says of the future was heard", func() bool { return len(s.Holders("b")) == 1 })
+	eventually(t, "what it says of the future was heard", func() bool { return len(s.Inspector.Holders("b")) == 1 })
 	two := published(second, "a", 2, 3)
 	two.Endpoints[0].Weight = 0
-	s.Publish(two, viewdiff.Withdraws)
+	s.Views.Publish(two, viewdiff.Withdraws)
 	r.change()
 	if got := holders(s, "a"); got != "g 2/1" {
 		t.Errorf("before it acknowledges the next: %s", got)
 	}
-	if all := s.Subscribers(); len(all) != 1 || all[0].Views != 2 || all[0].Behind != 1 || all[0].Library != "test 1" || !all[0].Connected {
+	if all := s.Inspector.Subscribers(); len(all) != 1 || all[0].Views != 2 || all[0].Behind != 1 || all[0].Library != "test 1" || !all[0].Connected {
 		t.Errorf("subscribers: %+v", all)
 	}
 	r.applied(two, "one stays")
@@ -227,18 +227,18 @@ func TestWhereNoViewsArePublishedSubscribersAreSentAway(t *testing.T) {
 	if refusal, err := subscribe(t, dial(), "g", nil).ended(); refusal.GetLeader() != "10.0.0.2:7700" || status.Code(err) != codes.Aborted {
 		t.Errorf("before the beginning: %v, %v", refusal, err)
 	}
-	s.Begin(first)
-	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a")
 	r.change()
-	s.End()
+	s.Views.End()
 	if refusal, err := r.ended(); refusal.GetLeader() != "10.0.0.2:7700" || status.Code(err) != codes.Aborted {
 		t.Errorf("at the end: %v, %v", refusal, err)
 	}
-	s.Publish(published(first, "a", 2, 1), viewdiff.Adds)
-	s.Begin(second)
-	s.Publish(published(first, "a", 3, 1), viewdiff.Adds)
-	s.Publish(published(second, "b", 1, 1), viewdiff.Adds)
+	s.Views.Publish(published(first, "a", 2, 1), viewdiff.Adds)
+	s.Views.Begin(second)
+	s.Views.Publish(published(first, "a", 3, 1), viewdiff.Adds)
+	s.Views.Publish(published(second, "b", 1, 1), viewdiff.Adds)
 	if c := subscribe(t, dial(), "g", nil).welcome().add("a", "b").change(); c.Service != "b" || c.Epoch != second {
 		t.Errorf("what an earlier epoch published is sent: %+v", c)
 	}
@@ -246,17 +246,17 @@ func TestWhereNoViewsArePublishedSubscribersAreSentAway(t *testing.T) {
 
 func TestASubscriberHasOneStreamAndSpeaksForItself(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	if _, err := subscribe(t, dial(), "g", &pb.SubscribeHello{Name: "h"}).ended(); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("under another name: %v", err)
 	}
 	old := subscribe(t, dial(), "g", nil).welcome().add("a")
-	eventually(t, "the first holds", func() bool { return len(s.Holders("a")) == 1 })
+	eventually(t, "the first holds", func() bool { return len(s.Inspector.Holders("a")) == 1 })
 	subscribe(t, dial(), "g", nil).welcome().add("b")
 	if refusal, _ := old.ended(); !strings.Contains(refusal.GetReason(), "replaced") {
 		t.Errorf("the first is told %v", refusal)
 	}
-	eventually(t, "only the second is known", func() bool { return len(s.Holders("a")) == 0 && len(s.Holders("b")) == 1 })
+	eventually(t, "only the second is known", func() bool { return len(s.Inspector.Holders("a")) == 0 && len(s.Inspector.Holders("b")) == 1 })
 	mute := subscribe(t, dial(), "g", nil).welcome()
 	mute.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: &pb.SubscribeHello{Name: "g"}}})
 	if _, err := mute.ended(); status.Code(err) != codes.InvalidArgument {
@@ -266,9 +266,9 @@ func TestASubscriberHasOneStreamAndSpeaksForItself(t *testing.T) {
 
 func TestALowerViewIsNeverSent(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "a", 5, 1), viewdiff.Adds)
-	s.Publish(published(first, "a", 4, 2), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "a", 5, 1), viewdiff.Adds)
+	s.Views.Publish(published(first, "a", 4, 2), viewdiff.Adds)
 	if c := subscribe(t, dial(), "g", nil).welcome().add("a").change(); c.To.Counter != 5 {
 		t.Errorf("sent %s", c.To)
 	}

@@ -154,7 +154,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	f.plane = engine.New(engine.Config{
 		Store: st, Bucket: blobs, Sources: func(engine.Lead) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts.Snapshots()}}
-		}, Views: publisher,
+		}, Views: publisher.Views, Acks: publisher.Acks,
 		Logger: log, Metrics: f.metrics,
 	})
 	f.startMirror(st, f.populate(instances))

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -16,6 +16,7 @@ import (
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -27,7 +28,8 @@ import (
 
 // cachingClient stands in for a resolver: it keeps the last published view across control restarts.
 type cachingClient struct {
-	*viewstream.Server
+	viewwatch.Watch
+	*acks.Tracker
 	cached         atomic.Pointer[view.Service]
 	unacknowledged atomic.Bool
 }
@@ -67,7 +69,7 @@ func (r *restoreRig) startControl() {
 	r.control = r.start(options{edit: func(c *controller.Config) {
 		d = engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Lead) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: r.hosts}}
-		}, Views: r.client})
+		}, Views: r.client, Acks: r.client})
 		c.Verdicts, c.Callers = discoveryVerdicts{d}, d
 	}, peer: func(ctx context.Context, t *leader.Term, s controller.State) { d.Run(ctx, t, s) }})
 	time.Sleep(time.Second)
@@ -105,7 +107,7 @@ func (r *restoreRig) backup() *memory.Backend {
 // hello-00001, whose new processes behave as given.
 func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f func(*restoreRig)) {
 	inRegion(t, 2, func(base *rig) {
-		r := &restoreRig{rig: base, client: &cachingClient{Server: viewstream.New(viewstream.Config{})}}
+		r := &restoreRig{rig: base, client: &cachingClient{Tracker: acks.New(new(viewwatch.Watch), acks.Config{})}}
 		r.startControl()
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, 2

@@ -119,7 +119,7 @@ func (t *term) checkAlerts() {
 
 // propagation updates the alerts about clients that acknowledge withdrawals late.
 func (t *term) propagation() {
-	missed := t.p.cfg.Views.Missed()
+	missed := t.p.cfg.Acks.Missed()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name := range t.known {

@@ -47,7 +47,7 @@ func to(revision string) routetable.Route {
 }
 
 // routed is a plane under a lead whose routes the test sets, with nothing routed.
-func (r *rig) routed(views Publisher) (*Plane, *router, func()) {
+func (r *rig) routed(views output) (*Plane, *router, func()) {
 	first := r.begin() // for its lead alone
 	first.stop()
 	l := &router{lead: first.lead, changed: make(chan struct{}), at: 1}
@@ -55,9 +55,9 @@ func (r *rig) routed(views Publisher) (*Plane, *router, func()) {
 	return p, l, end
 }
 
-func (r *rig) run(l Lead, views Publisher) (*Plane, func()) {
+func (r *rig) run(l Lead, views output) (*Plane, func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
-	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views}), make(chan struct{})
+	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views, Acks: views}), make(chan struct{})
 	go func() {
 		defer close(done)
 		p.Run(ctx, l, l)

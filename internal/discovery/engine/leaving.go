@@ -26,5 +26,5 @@ func (p *Plane) MayPick(service string, instances []string) routing.Pickers {
 	if p.current() == nil { // and nobody is sent anything
 		return routing.Pickers{Why: "the discovery plane, which has not begun yet"}
 	}
-	return p.cfg.Views.MayPick(service, instances)
+	return p.cfg.Acks.MayPick(service, instances)
 }

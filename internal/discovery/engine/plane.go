@@ -69,29 +69,24 @@ type Lead interface {
 	Deployments
 }
 
-// Publisher takes what is published, in order. Its methods do not wait for who
-// follows.
+// Publisher receives views in order and does not wait for subscribers. See viewwatch.Watch.
 type Publisher interface {
-	// Begin says that views come under an epoch from now on.
 	Begin(view.Epoch)
-	// Publish hands over a service's view, which does not change afterwards.
-	// Those that take traffic from trouble go first.
-	Publish(v *view.Service, nature viewdiff.ChangeKind)
-	// Forget says that a service is no more.
+	Publish(*view.Service, viewdiff.ChangeKind)
 	Forget(service string)
-	// MayPick are the callers who may still pick one of the instances by the views
-	// that they hold.
-	MayPick(service string, instances []string) routing.Pickers
-	// Load is what there was to send since it was asked last.
-	Load() slo.Load
-	// Shed says for how long what takes no traffic from trouble waits now, and
-	// why; zero: no longer than it should.
-	Shed(window time.Duration, why string)
-	// Missed says of which services callers did not acknowledge withdrawals as
-	// soon as is promised, and who is behind: :: service → words.
-	Missed() map[string]string
-	// End says that no views come any more.
 	End()
+}
+
+// AckTracker reports how far subscribers are behind the published views. See acks.Tracker.
+type AckTracker interface {
+	// MayPick returns the callers whose views may still name one of the instances.
+	MayPick(service string, instances []string) routing.Pickers
+	// Missed describes, by service, where withdrawals miss the propagation objective.
+	Missed() map[string]string
+	// Load returns the backlog since the previous call.
+	Load() slo.Load
+	// Shed announces how long deferred changes are delayed because of load; zero ends shedding.
+	Shed(window time.Duration, why string)
 }
 
 // nobody follows.
@@ -116,6 +111,8 @@ type Config struct {
 	Sources func(Lead) []source.Source
 	// Views takes what is published; nil means that nobody follows.
 	Views Publisher
+	// Acks tracks the subscribers of Views; nil means that there are none.
+	Acks AckTracker
 	// Now numbers the first tick of an installation, and dates what people
 	// read; nil means time.Now. Nothing else is decided by it.
 	Now func() time.Time
@@ -148,6 +145,9 @@ func New(cfg Config) *Plane {
 	}
 	if cfg.Views == nil {
 		cfg.Views = nobody{}
+	}
+	if cfg.Acks == nil {
+		cfg.Acks = nobody{}
 	}
 	cfg.Bucket = history.BoundedBucket(cfg.Bucket)
 	p := &Plane{cfg: cfg, log: cfg.Logger, changed: make(chan struct{})}

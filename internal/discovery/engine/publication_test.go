@@ -136,7 +136,7 @@ func TestAnEpochThatIsTakenInMidTermNumbersAllViewsAnew(t *testing.T) {
 		lead, done := &bumped{lead: first.lead}, make(chan struct{})
 		go func() {
 			defer close(done)
-			New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: f}).Run(ctx, lead, lead)
+			New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: f, Acks: f}).Run(ctx, lead, lead)
 		}()
 		defer func() { <-done }()
 		defer end()

@@ -47,7 +47,7 @@ type rig struct {
 	gathered     *prometheus.Registry // of the plane that began last
 	replacements int
 	applied      int              // documents that the test wrote
-	views        Publisher        // of the next plane; nil is nobody
+	views        output           // of the next plane; nil is nobody
 	now          func() time.Time // of the next plane; nil is the clock
 	leaving      []string         // slots that the next leader has on record as leaving
 
@@ -92,7 +92,7 @@ func (r *rig) begin() *leading {
 		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.Sequence}}
 	}
 	l := &leading{
-		Plane:  New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.gathered, Views: r.views, Now: r.now}),
+		Plane:  New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.gathered, Views: r.views, Acks: r.views, Now: r.now}),
 		Source: leases,
 		lead:   &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving, retired: r.retired}, end: end, done: make(chan struct{}),
 	}
@@ -419,4 +419,9 @@ func (b *blobs) Delete(_ context.Context, name string) error {
 
 func onlyHosts(h host.Lister) func(Lead) []source.Source {
 	return func(Lead) []source.Source { return []source.Source{host.Source{Hosts: h}} }
+}
+
+type output interface {
+	Publisher
+	AckTracker
 }

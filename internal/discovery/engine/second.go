@@ -213,7 +213,7 @@ func (t *term) publish(turn bool) (followed bool) {
 // regulate has the rest wait longer where there is more to send than can be
 // sent, and says so.
 func (t *term) regulate() {
-	load := t.p.cfg.Views.Load()
+	load := t.p.cfg.Acks.Load()
 	load.Turn = t.took
 	t.mu.Lock()
 	_, before := t.tempo.Sheds()
@@ -232,7 +232,7 @@ func (t *term) regulate() {
 		window = 0
 	}
 	if sheds || before {
-		t.p.cfg.Views.Shed(window, why)
+		t.p.cfg.Acks.Shed(window, why)
 	}
 }
 

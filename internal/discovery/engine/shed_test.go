@@ -210,7 +210,7 @@ func TestARolloutInABurstNeverLeavesACallerWithoutEndpoints(t *testing.T) {
 				l, done := &turned{lead: first.lead}, make(chan struct{})
 				go func() {
 					defer close(done)
-					New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: c}).Run(ctx, l, l)
+					New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: c, Acks: c}).Run(ctx, l, l)
 				}()
 				defer func() { <-done }()
 				defer end()

@@ -8,6 +8,7 @@
 package slo
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -67,4 +68,9 @@ func NumberOf(v view.Version) Number { return Number{v.Epoch, v.Counter} }
 // Before says that n is lower than m.
 func (n Number) Before(m Number) bool {
 	return n.Epoch < m.Epoch || n.Epoch == m.Epoch && n.Counter < m.Counter
+}
+
+// Compare orders numbers, as cmp.Compare does.
+func (n Number) Compare(m Number) int {
+	return cmp.Or(cmp.Compare(n.Epoch, m.Epoch), cmp.Compare(n.Counter, m.Counter))
 }

@@ -110,15 +110,7 @@ func (l *Ledger) leave(from, callers int) {
 
 // from is the place of the first publication after a number.
 func (l *Ledger) from(after Number) int {
-	i, found := slices.BinarySearchFunc(l.all, after, func(p publication, n Number) int {
-		switch {
-		case p.number.Before(n):
-			return -1
-		case n.Before(p.number):
-			return 1
-		}
-		return 0
-	})
+	i, found := slices.BinarySearchFunc(l.all, after, func(p publication, n Number) int { return p.number.Compare(n) })
 	if found {
 		i++
 	}

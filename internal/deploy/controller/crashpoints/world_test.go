@@ -150,9 +150,10 @@ func (w *world) start() {
 	beside := func(context.Context, *leader.Term) {}
 	if w.judged {
 		// What the plane reads is no point; what it writes goes by the controller.
+		views := &publisher{c: w.callers}
 		plane := engine.New(engine.Config{Store: w.store, Bucket: nowhere{}, Sources: func(engine.Lead) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts}}
-		}, Views: &publisher{c: w.callers}})
+		}, Views: views, Acks: views})
 		cfg.Callers, cfg.Verdicts, beside = asking{plane, w.callers}, believed{plane}, func(ctx context.Context, t *leader.Term) { plane.Run(ctx, t, l.State()) }
 	}
 	peer := func(ctx context.Context, l *leader.Term) {

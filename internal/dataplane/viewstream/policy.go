@@ -1,14 +1,12 @@
 package viewstream
 
 import (
-	"time"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
 
 // caller is the subscriber as policies name it.
-func (sub *subscriber) caller() authz.Caller { return authz.Caller{Role: sub.role, Name: sub.name} }
+func (sub *subscriber) caller() authz.Caller { return authz.Caller{Role: sub.Role, Name: sub.Name} }
 
 // admittedLocked says whether a subscriber may hold a service's view, by the
 // policy that its newest one carries; as long as there is none there is nothing
@@ -25,12 +23,12 @@ func (s *Server) admittedLocked(sub *subscriber, t *topic, service string) bool 
 		return true
 	}
 	if h.listed {
-		sub.leaveLocked(t, h)
+		s.Acks.Leave(&h.progress, !h.version.Zero())
 		t.holders.remove(h)
 	}
 	t.barred[sub] = struct{}{}
 	if h.barred = true; h.since == 0 {
-		h.since = s.now()
+		h.since = s.Acks.Now()
 	}
 	sub.refused = append(sub.refused, &pb.RefusedRoute{Service: service, Reason: err.Error()})
 	sub.stir()
@@ -53,44 +51,25 @@ func (s *Server) admitLocked(t *topic) {
 	}
 }
 
-// refusedLocked is for how long a subscriber has been refused that may pick by
-// what it held before; zero is one that is not, or holds nothing. One that left is
-// asked for by the policy of now.
-func (s *Server) refusedLocked(sub *subscriber, t *topic, h *holding) time.Duration {
-	if !h.barred || h.applied.Zero() || !sub.open && (t == nil || t.newest == nil || authz.Check(sub.caller(), t.newest.Name, t.newest.Callers) == nil) {
-		return 0
-	}
-	return max(s.now()-h.since, 1)
-}
-
 // refusedLocked are how many are connected that were refused, here and at relays.
 func (t *topic) refusedLocked(of string) (n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	for sub := range t.barred {
-		if h := sub.holds[of]; h != nil && !h.applied.Zero() {
+		if h := sub.holds[of]; h != nil && !h.progress.Applied().Zero() {
 			n++
 		}
 	}
 	for h := range t.holders.all() {
-		n += h.tally.refused
+		n += int(h.refusedAtRelay)
 	}
 	return n
-}
-
-// Refused are how many callers the policy of a service refuses that may pick by
-// the view that they held before, here and at relays.
-func (s *Server) Refused(of string) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if t := s.topics[of]; t != nil {
-		return t.refusedLocked(of)
-	}
-	return 0
 }
 
 // letInLocked makes one that was barred a subscriber.
 func (s *Server) letInLocked(sub *subscriber, t *topic, h *holding) {
 	delete(t.barred, sub)
 	h.barred, h.since, h.waits, h.hurries = false, 0, false, false
-	sub.joinLocked(t, h)
+	s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.progress.Applied())
 	t.holders.add(h)
 }

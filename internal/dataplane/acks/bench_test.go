@@ -1,10 +1,11 @@
-package viewstream
+package acks
 
 import (
 	"fmt"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -15,18 +16,18 @@ func BenchmarkMayPick(b *testing.B) {
 		b.Run(fmt.Sprintf("behind=%v", behind), func(b *testing.B) {
 			e := view.Epoch{Incarnation: "i", Number: 1}
 			at := func(counter uint64) view.Version { return view.Version{Incarnation: "i", Epoch: 1, Counter: counter} }
-			s := New(Config{})
-			s.Begin(e)
+			var views viewwatch.Watch
+			s := New(&views, Config{})
+			views.Begin(e)
 			one := &view.Service{Name: "a", Epoch: e, Version: at(1), Endpoints: []view.Endpoint{{ID: "i", Weight: 1000, Verdict: view.Eligible}}}
-			s.Publish(one, viewdiff.Adds)
-			s.Publish(&view.Service{Name: "a", Epoch: e, Version: at(2)}, viewdiff.Removes)
-			t := s.topics["a"]
+			views.Publish(one, viewdiff.Adds)
+			views.Publish(&view.Service{Name: "a", Epoch: e, Version: at(2)}, viewdiff.Removes)
 			for i := range 60_000 {
-				h := &holding{sub: &subscriber{s: s, role: "service", name: fmt.Sprint(i)}, topic: t, applied: at(2)}
+				applied := at(2)
 				if behind {
-					h.applied = at(1)
+					applied = at(1)
 				}
-				t.holders.add(h)
+				s.Join(new(Subscription), &Subscriber{Role: "service", Name: fmt.Sprint(i), Session: uint64(i)}, "a", applied)
 			}
 			b.ReportAllocs()
 			for b.Loop() {

@@ -1,4 +1,4 @@
-package viewstream
+package acks
 
 import (
 	"fmt"
@@ -12,7 +12,7 @@ import (
 
 // sessions tracks which processes use one service's view, at the leader or at any relay. A session
 // that loses its last connection is missing until it returns or its deadline passes.
-// See docs/adr/0034. It is guarded by Server.mu.
+// See docs/adr/0034. It is guarded by Tracker.mu.
 type sessions struct {
 	// connections by session ID. A session has two when it reconnects before its old connection is
 	// known to be dead.

@@ -34,9 +34,9 @@ func (r *raw) refusal() *pb.RefusedRoute {
 func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
 	var refused atomic.Int32
 	s, dial := serve(t, viewstream.Config{Refused: func(error) { refused.Add(1) }})
-	s.Begin(first)
-	s.Publish(closed("payments", 1, "service/web", "caller/batch"), viewdiff.Adds)
-	s.Publish(published(first, "open", 2, 1), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(closed("payments", 1, "service/web", "caller/batch"), viewdiff.Adds)
+	s.Views.Publish(published(first, "open", 2, 1), viewdiff.Adds)
 	other := subscribe(t, dial(), "caller/other", nil).welcome().add("payments", "open")
 	if x := other.refusal(); x.GetService() != "payments" || !strings.Contains(x.GetReason(), "payments does not allow caller/other") {
 		t.Errorf("refused: %v", x)
@@ -57,31 +57,31 @@ func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
 
 func TestAPolicyThatChangesReachesWhoHoldsTheViewAndWhoWasRefusedIt(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(published(first, "payments", 1, 1), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(published(first, "payments", 1, 1), viewdiff.Adds)
 	web := subscribe(t, dial(), "service/web", nil).welcome().add("payments")
 	batch := subscribe(t, dial(), "caller/batch", nil).welcome().add("payments")
 	web.change()
 	batch.change()
-	s.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
+	s.Views.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
 	if c := web.change(); c.To.Counter != 2 {
 		t.Errorf("who is allowed is sent %s", c.To)
 	}
 	if x := batch.refusal(); x.GetService() != "payments" {
 		t.Errorf("who is not allowed any more is told %v", x)
 	}
-	s.Publish(closed("payments", 3, "service/web"), viewdiff.Withdraws)
+	s.Views.Publish(closed("payments", 3, "service/web"), viewdiff.Withdraws)
 	if c := web.change(); c.To.Counter != 3 {
 		t.Errorf("who is allowed is sent %s", c.To)
 	}
-	s.Publish(closed("payments", 4, "service/web", "caller/batch"), viewdiff.Adds)
+	s.Views.Publish(closed("payments", 4, "service/web", "caller/batch"), viewdiff.Adds)
 	if c := batch.change(); c.To.Counter != 4 {
 		t.Errorf("who is allowed again is sent %s", c.To)
 	}
-	s.Publish(closed("payments", 5, "service/web"), viewdiff.Adds)
+	s.Views.Publish(closed("payments", 5, "service/web"), viewdiff.Adds)
 	batch.refusal()
-	s.Forget("payments")
-	s.Publish(published(first, "payments", 6, 2), viewdiff.Adds)
+	s.Views.Forget("payments")
+	s.Views.Publish(published(first, "payments", 6, 2), viewdiff.Adds)
 	if c := batch.change(); c.To.Counter != 6 {
 		t.Errorf("of a service made anew it is sent %s", c.To)
 	}
@@ -89,14 +89,14 @@ func TestAPolicyThatChangesReachesWhoHoldsTheViewAndWhoWasRefusedIt(t *testing.T
 
 func TestTheInstancesOfAServiceShareItsIdentityAndEachKeepsItsStream(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
+	s.Views.Begin(first)
 	hello := func(session string) *pb.SubscribeHello {
 		return &pb.SubscribeHello{Name: "web", Session: session}
 	}
 	one := subscribe(t, dial(), "service/web", hello("one")).welcome().add("a")
 	two := subscribe(t, dial(), "service/web", hello("two")).welcome().add("a")
-	eventually(t, "both are connected", func() bool { return len(s.Subscribers()) == 2 })
-	s.Publish(published(first, "a", 1, 1), viewdiff.Adds)
+	eventually(t, "both are connected", func() bool { return len(s.Inspector.Subscribers()) == 2 })
+	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	one.change()
 	two.change()
 	subscribe(t, dial(), "service/web", hello("one")).welcome()
@@ -107,7 +107,7 @@ func TestTheInstancesOfAServiceShareItsIdentityAndEachKeepsItsStream(t *testing.
 
 // refusedRows are those of the table that a policy refuses, with their words.
 func refusedRows(s *viewstream.Server, service string) (out []string) {
-	for _, r := range s.Holding(context.Background(), service, 0).Rows {
+	for _, r := range s.Inspector.Holding(context.Background(), service, 0).Rows {
 		if words, until := r.Stands(); r.Refused > 0 {
 			out = append(out, r.Role+"/"+r.Name+" via "+r.Via+": "+words+until)
 		}
@@ -118,9 +118,9 @@ func refusedRows(s *viewstream.Server, service string) (out []string) {
 func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLive(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Begin(first)
+	s.Views.Begin(first)
 	open := published(first, "payments", 1, 3)
-	s.Publish(open, viewdiff.Adds)
+	s.Views.Publish(open, viewdiff.Adds)
 	batch := subscribe(t, dial(), "caller/batch", nil).welcome().add("payments")
 	batch.change()
 	batch.applied(open, "")
@@ -129,7 +129,7 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	clock.move(routing.Grace) // long after it began
 	shut := closed("payments", 2, "service/web")
 	shut.Endpoints = open.Endpoints
-	s.Publish(shut, viewdiff.Adds)
+	s.Views.Publish(shut, viewdiff.Adds)
 	batch.refusal()
 	bare.add("payments").refusal()
 	clock.move(90 * time.Second)
@@ -137,29 +137,29 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	if got := refusedRows(s, "payments"); len(got) != 1 || got[0] != "caller/batch via : "+words+"; no stop waits for it" {
 		t.Errorf("the table says %q", got)
 	}
-	if h := s.Holding(context.Background(), "payments", 0); h.Callers != 0 || h.Refused != 1 || s.Refused("payments") != 1 {
+	if h := s.Inspector.Holding(context.Background(), "payments", 0); h.Callers != 0 || h.Refused != 1 || s.Inspector.Refused("payments") != 1 {
 		t.Errorf("counted are %d, and %d refused", h.Callers, h.Refused)
 	}
 
 	// An instance leaves by plan. To wait for who will acknowledge nothing buys nothing.
-	s.Publish(closed("payments", 3, "service/web"), viewdiff.Removes)
-	if got := s.MayPick("payments", []string{"i0002"}).Text(); got != "nobody" {
+	s.Views.Publish(closed("payments", 3, "service/web"), viewdiff.Removes)
+	if got := s.Acks.MayPick("payments", []string{"i0002"}).Text(); got != "nobody" {
 		t.Errorf("a stop waits for %s", got)
 	}
 
 	if err := batch.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "it left", func() bool { return s.Refused("payments") == 0 })
+	eventually(t, "it left", func() bool { return s.Inspector.Refused("payments") == 0 })
 	clock.move(time.Minute)
 	if got := refusedRows(s, "payments"); len(got) != 1 || !strings.Contains(got[0], "(left 2m45s ago)") {
 		t.Errorf("of one that left: %q", got)
 	}
-	s.Publish(closed("payments", 4, "caller/batch"), viewdiff.Adds)
+	s.Views.Publish(closed("payments", 4, "caller/batch"), viewdiff.Adds)
 	if got := refusedRows(s, "payments"); len(got) != 0 {
 		t.Errorf("of one that is allowed again: %q", got)
 	}
-	s.Publish(closed("payments", 5, "service/web"), viewdiff.Adds)
+	s.Views.Publish(closed("payments", 5, "service/web"), viewdiff.Adds)
 	batch = subscribe(t, dial(), "caller/batch", nil).welcome().holding(open)
 	batch.refusal()
 	if got := refusedRows(s, "payments"); len(got) != 1 || strings.Contains(got[0], "left") {
@@ -169,11 +169,11 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 
 func TestARelayTellsWhomAPolicyRefusesAmongItsSubscribers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Begin(first)
-	s.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
+	s.Views.Begin(first)
+	s.Views.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
 	relay := subscribe(t, dial(), "relay-1", nil).welcome().holding(closed("payments", 2, "service/web"))
 	relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "payments", Refused: 3}}}}})
-	eventually(t, "they are counted", func() bool { return s.Refused("payments") == 3 })
+	eventually(t, "they are counted", func() bool { return s.Inspector.Refused("payments") == 3 })
 	rows := make(chan []string)
 	go func() { rows <- refusedRows(s, "payments") }()
 	wanted := relay.next().GetRosterWanted()
@@ -184,7 +184,7 @@ func TestARelayTellsWhomAPolicyRefusesAmongItsSubscribers(t *testing.T) {
 		t.Errorf("the table says %q", got)
 	}
 	// And it tells so itself.
-	if own := s.Tally("payments"); own.GetRefused() != 3 || own.GetSubscribers() != 0 {
+	if own := s.Inspector.Tallies()[0]; own.GetRefused() != 3 || own.GetSubscribers() != 0 {
 		t.Errorf("it tells %v", own)
 	}
 }

@@ -1,0 +1,139 @@
+package acks
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Roles that are tracked differently from ordinary callers.
+const (
+	// RoleRelay sends no requests itself, and reports the progress of its own subscribers.
+	RoleRelay = "relay"
+	// RoleGateway is limited by route tables and credits, so its views do not delay stops.
+	RoleGateway = "gateway"
+)
+
+// Subscriber is one connection of a process, or a sink, that routes by views.
+type Subscriber struct {
+	Role, Name string
+	// Session is unique to the process, and stays the same when it reconnects.
+	Session uint64
+	// Delay is how much longer than routing.Grace a stop waits for this subscriber to acknowledge,
+	// for example a DNS TTL or a load balancer's deregistration delay.
+	Delay time.Duration
+
+	wave *wave // set by ExpectReconnect
+}
+
+// Identity returns "role/name".
+func (s *Subscriber) Identity() string { return s.Role + "/" + s.Name }
+
+// IsRelay reports whether the subscriber serves views to others.
+func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
+
+// Subscription is one subscriber's progress on one service. The output allocates it, must not copy
+// it, and must serialize the calls that use it.
+type Subscription struct {
+	sub      *Subscriber
+	service  *serviceState // nil unless joined
+	index    int32         // in service.subscriptions
+	reported bool          // at a relay: the leader has been sent this session
+	applied  view.Version
+	owes     slo.Number  // the ledger expects acknowledgements of later views
+	relay    *relayState // nil unless the subscriber is a joined relay
+}
+
+// Applied returns the version that the subscriber is using, or zero if it has none.
+func (s *Subscription) Applied() view.Version { return s.applied }
+
+// Join records that sub is using the cached version of a service's view (zero for none), and
+// expects it to acknowledge the views published from now on. Joining again only resets the version.
+// The subscription lasts until Leave or the watch's End.
+func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached view.Version) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s.applied = cached; s.service != nil {
+		return
+	}
+	svc := t.serviceLocked(service)
+	*s = Subscription{sub: sub, service: svc, index: int32(len(svc.subscriptions)), applied: cached}
+	svc.subscriptions = append(svc.subscriptions, s)
+	svc.maxDelay = max(svc.maxDelay, sub.Delay)
+	if svc.newest != nil {
+		s.owes = slo.NumberOf(svc.newest.Version)
+	}
+	if sub.IsRelay() {
+		s.relay = &relayState{connections: map[uint64]int{}}
+		return
+	}
+	svc.callers++
+	if !t.cfg.Relay && sub.Role != RoleGateway {
+		if owes, returned := t.sessionsLocked(service).connect(sub.Session, !cached.Zero(), t.Now()); returned {
+			s.owes = owes
+		}
+	}
+}
+
+// Ack records that the subscriber is using version v and no earlier one. The output must have
+// checked that v was published.
+func (t *Tracker) Ack(s *Subscription, v view.Version) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if svc := s.service; svc != nil {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		if n := slo.NumberOf(v); s.relay == nil && s.owes.Before(n) {
+			svc.ledger.Acknowledge(s.owes, n, 1, t.Now())
+			s.owes = n
+		}
+	}
+	s.applied = v
+}
+
+// Leave ends a subscription. After ExpectReconnect, a subscriber that may have a view counts as
+// stale until it returns or its expected readmission time has passed.
+func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	svc := s.service
+	if svc == nil {
+		return
+	}
+	if s.relay != nil {
+		s.disconnectRelayed(t.sessionsLocked(svc.name), t.Now())
+	} else {
+		svc.callers--
+		if missing := t.disconnectLocked(s, mayHaveView && s.sub.wave != nil); !missing {
+			svc.ledger.Leave(s.owes)
+		}
+	}
+	last := len(svc.subscriptions) - 1
+	moved := svc.subscriptions[last]
+	svc.subscriptions[s.index], moved.index = moved, s.index
+	svc.subscriptions = slices.Delete(svc.subscriptions, last, last+1)
+	s.service, s.relay = nil, nil
+	if last == 0 && svc.newest == nil {
+		delete(t.services, svc.name)
+	}
+}
+
+// disconnectLocked reports whether a direct subscriber's session is now missing.
+func (t *Tracker) disconnectLocked(s *Subscription, lost bool) bool {
+	switch sub, svc := s.sub, s.service; {
+	case sub.Role == RoleGateway:
+	case !t.cfg.Relay:
+		var a *absence
+		if lost {
+			a = &absence{name: "of " + sub.Identity(), applied: slo.NumberOf(s.applied), owes: s.owes, since: t.Now(), wave: sub.wave}
+		}
+		return t.sessionsLocked(svc.name).disconnect(sub.Session, a)
+	case s.reported && lost:
+		svc.lost = append(svc.lost, sub.Session)
+	case s.reported:
+		svc.closed = append(svc.closed, sub.Session)
+	}
+	return false
+}

@@ -1,0 +1,122 @@
+// Package acks tracks which version of each view every subscriber has acknowledged, whatever
+// protocol delivers the views. It determines who may still pick an instance, which delays planned
+// stops, and it measures propagation. See docs/adr/0038.
+package acks
+
+import (
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Config configures a Tracker.
+type Config struct {
+	// Clock must be monotonic; nil means time.Now.
+	Clock func() time.Time
+	// Relay leaves the tracking of disconnected sessions to the leader; see [Tracker.TakeReports].
+	Relay bool
+}
+
+// Tracker is shared by all outputs of a process. It is safe for concurrent use, and outputs may
+// call it while holding their own locks.
+type Tracker struct {
+	cfg       Config
+	began     time.Time
+	deferrals deferrals
+
+	// Acknowledgements hold mu for reading, together with the service's lock, so that services do
+	// not contend with each other. All other changes hold it for writing.
+	mu       sync.RWMutex
+	services map[string]*serviceState
+	sessions map[string]*sessions // by service; empty at a relay
+	wave     *wave                // the latest one
+	rate     int                  // readmissions per admission.Window
+	jitter   time.Duration        // of reconnecting subscribers
+	past     [3]slo.Histogram     // latencies of forgotten services, by kind
+	outputs  []func() slo.Load
+	shed     time.Duration
+	shedWhy  string
+}
+
+type serviceState struct {
+	name          string
+	newest        *view.Service
+	history       []routing.Published // the newest is last
+	subscriptions []*Subscription
+	callers       int           // direct subscribers and those at relays
+	maxDelay      time.Duration // the largest Subscriber.Delay so far
+	closed, lost  []uint64      // at a relay: ended sessions that the leader does not know of yet
+
+	mu     sync.Mutex // guards ledger and the subscriptions' versions
+	ledger slo.Ledger
+}
+
+// New attaches a Tracker to views. Call it before adding any output to views, so that the tracker
+// knows of a view before a subscriber can use it.
+func New(views *viewwatch.Watch, cfg Config) *Tracker {
+	if cfg.Clock == nil {
+		cfg.Clock = time.Now
+	}
+	t := &Tracker{
+		cfg: cfg, began: cfg.Clock(),
+		services: map[string]*serviceState{}, sessions: map[string]*sessions{},
+	}
+	views.Attach(viewwatch.Consumer{Publish: t.publish, Forget: t.forget, End: t.end})
+	return t
+}
+
+// Now returns the monotonic time since the tracker was created.
+func (t *Tracker) Now() time.Duration { return t.cfg.Clock().Sub(t.began) }
+
+func (t *Tracker) publish(v *view.Service, kind viewdiff.ChangeKind) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	svc, now := t.serviceLocked(v.Name), t.Now()
+	svc.newest = v
+	svc.history = viewwatch.TrimHistory(append(svc.history, routing.Published{View: v, At: now}),
+		func(p routing.Published) *view.Service { return p.View })
+	svc.ledger.Publish(slo.NumberOf(v.Version), kind, svc.callers+t.sessions[v.Name].absent(), now)
+}
+
+func (t *Tracker) forget(service string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	svc := t.serviceLocked(service)
+	svc.addLatency(&t.past)
+	svc.newest, svc.history, svc.ledger = nil, nil, slo.Ledger{}
+	if len(svc.subscriptions) == 0 {
+		delete(t.services, service)
+	}
+}
+
+func (t *Tracker) end() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, svc := range t.services {
+		svc.addLatency(&t.past)
+		for _, s := range svc.subscriptions {
+			s.service = nil
+		}
+	}
+	clear(t.services)
+	clear(t.sessions)
+	t.wave, t.shed, t.shedWhy = nil, 0, ""
+}
+
+func (t *Tracker) serviceLocked(name string) *serviceState {
+	if t.services[name] == nil {
+		t.services[name] = &serviceState{name: name}
+	}
+	return t.services[name]
+}
+
+func (svc *serviceState) addLatency(sum *[3]slo.Histogram) {
+	for k := range sum {
+		sum[k].Merge(&svc.ledger.Latency[k])
+	}
+}

@@ -1,0 +1,57 @@
+package viewstream
+
+import (
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+)
+
+// Limits on a relay's tally of one service.
+const (
+	mostVersions = 64
+	mostAtRelay  = 1 << 24 // subscribers
+)
+
+// applyTallyLocked passes a relay's report on its subscribers to the tracker.
+func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally) {
+	if d := m.GetDeferredFor(); d != nil {
+		tracker.Defer(d.AsDuration())
+	}
+	reports := map[*acks.Subscription]acks.Report{}
+	for _, x := range m.GetServices() {
+		if h := sub.holds[x.GetService()]; h != nil { // a relay is never barred
+			h.refusedAtRelay = int32(min(x.GetRefused(), mostAtRelay))
+			reports[&h.progress] = acks.Report{Tally: tallyOf(x), Joined: x.GetJoined(), Closed: x.GetClosed(), Lost: x.GetLost()}
+		}
+	}
+	tracker.ApplyReports(reports)
+}
+
+func tallyOf(x *pb.ServiceTally) acks.Tally {
+	left := int(min(x.GetSubscribers(), mostAtRelay))
+	out := acks.Tally{Subscribers: left, Versions: map[slo.Number]int{}}
+	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), mostVersions)] {
+		n := min(int(min(v.GetSubscribers(), mostAtRelay)), left)
+		left -= n
+		out.Versions[slo.Number{Epoch: v.GetEpoch(), Counter: v.GetCounter()}] += n
+	}
+	return out
+}
+
+// Tallies returns a relay's report for all services. Each session change is returned once.
+func (in *Inspector) Tallies() (out []*pb.ServiceTally) {
+	for _, r := range in.acks.TakeReports() {
+		m := &pb.ServiceTally{
+			Service: r.Service, Subscribers: uint32(r.Subscribers), Refused: uint32(in.Refused(r.Service)),
+			Joined: r.Joined, Closed: r.Closed, Lost: r.Lost,
+		}
+		for i, n := range r.NewestFirst() {
+			if i < mostVersions {
+				m.Versions = append(m.Versions, &pb.VersionTally{Epoch: n.Epoch, Counter: n.Counter})
+			}
+			m.Versions[len(m.Versions)-1].Subscribers += uint32(r.Versions[n])
+		}
+		out = append(out, m)
+	}
+	return out
+}

@@ -1,0 +1,186 @@
+// Package viewwatch distributes the latest view of each service to any number of consumers in one
+// process. The discovery engine feeds it on the control plane, and the view client elsewhere. A new
+// output protocol starts with [Watch.Subscribe]. See docs/adr/0038.
+package viewwatch
+
+import (
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Consumer receives the events of the Watch methods of the same names, one at a time. Only Publish
+// is required. Views are shared and must not be modified.
+type Consumer struct {
+	Begin   func(view.Epoch)
+	Publish func(*view.Service, viewdiff.ChangeKind)
+	Forget  func(service string)
+	End     func()
+}
+
+// Watch holds the latest views. The zero value is ready, and it is safe for concurrent use.
+type Watch struct {
+	// AllowEarlierEpochs lets a relay publish cached views from before the current epoch.
+	AllowEarlierEpochs bool
+	Log                *slog.Logger // optional
+
+	mu        sync.Mutex
+	epoch     view.Epoch // zero before Begin and after End
+	sequence  uint64
+	latest    map[string]update
+	consumers []*Consumer
+	queues    []*Queue
+}
+
+type update struct {
+	view      *view.Service
+	sequence  uint64
+	delivered func() // optional
+}
+
+// Attach adds a consumer that runs on the publisher's goroutine, before those added later. It is
+// for in-memory state that must not lag: c must not wait for I/O or call the Watch.
+func (w *Watch) Attach(c Consumer) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.attachLocked(c.withDefaults())
+}
+
+func (c Consumer) withDefaults() *Consumer {
+	if c.Begin == nil {
+		c.Begin = func(view.Epoch) {}
+	}
+	if c.Forget == nil {
+		c.Forget = func(string) {}
+	}
+	if c.End == nil {
+		c.End = func() {}
+	}
+	return &c
+}
+
+func (w *Watch) attachLocked(c *Consumer) {
+	w.consumers = append(w.consumers, c)
+	if !w.epoch.Zero() {
+		c.Begin(w.epoch)
+	}
+	for _, u := range w.latest {
+		c.Publish(u.view, viewdiff.Adds)
+	}
+}
+
+// Begin starts accepting views of epoch e, and forgets those of other incarnations.
+func (w *Watch) Begin(e view.Epoch) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if e == w.epoch {
+		return
+	}
+	w.epoch = e
+	for service, u := range w.latest {
+		if u.view.Epoch.Incarnation != e.Incarnation {
+			w.forgetLocked(service)
+		}
+	}
+	for _, c := range w.consumers {
+		c.Begin(e)
+	}
+}
+
+// Publish makes v the latest view of its service, unless it is from another epoch or not newer.
+func (w *Watch) Publish(v *view.Service, kind viewdiff.ChangeKind) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	earlier := w.AllowEarlierEpochs && v.Epoch.Against(w.epoch) == view.Older
+	if w.epoch.Zero() || v.Epoch != w.epoch && !earlier {
+		return
+	}
+	if last := w.latest[v.Name].view; last == nil || v.Version.Against(last.Version) == view.Newer {
+		w.deliverLocked(v, kind, nil)
+	} else if w.Log != nil {
+		w.Log.Warn("ignoring an outdated view", "service", v.Name, "version", v.Version, "latest", last.Version)
+	}
+}
+
+// Deliver is Publish for a source that checks epochs and versions itself. It calls delivered once
+// every consumer has processed v or a later view. That call may be repeated, is skipped if the
+// slowest consumer skips v, and must not call the Watch.
+func (w *Watch) Deliver(v *view.Service, kind viewdiff.ChangeKind, delivered func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.deliverLocked(v, kind, delivered)
+}
+
+func (w *Watch) deliverLocked(v *view.Service, kind viewdiff.ChangeKind, delivered func()) {
+	if w.latest == nil {
+		w.latest = map[string]update{}
+	}
+	w.sequence++
+	w.latest[v.Name] = update{v, w.sequence, delivered}
+	for _, c := range w.consumers {
+		c.Publish(v, kind)
+	}
+	w.confirmLocked(v.Name)
+}
+
+// confirmLocked reports the progress of the slowest consumer to the source.
+func (w *Watch) confirmLocked(service string) {
+	oldest := w.latest[service]
+	for _, q := range w.queues {
+		if u := q.processed[service]; u.sequence < oldest.sequence {
+			oldest = u
+		}
+	}
+	if oldest.delivered != nil {
+		oldest.delivered()
+	}
+}
+
+// Forget drops a service's view.
+func (w *Watch) Forget(service string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.latest[service].view != nil {
+		w.forgetLocked(service)
+	}
+}
+
+func (w *Watch) forgetLocked(service string) {
+	delete(w.latest, service)
+	for _, c := range w.consumers {
+		c.Forget(service)
+	}
+}
+
+// End drops all views and accepts none until the next Begin. It means that this process has lost
+// leadership, not that the services are gone.
+func (w *Watch) End() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.epoch, w.latest = view.Epoch{}, nil
+	for _, c := range w.consumers {
+		c.End()
+	}
+}
+
+// Limits on the history of one service that a consumer retains.
+const (
+	MaxHistoryViews     = 64
+	MaxHistoryEndpoints = 50_000
+)
+
+// TrimHistory returns the longest suffix of history within the limits, and at least one entry.
+func TrimHistory[T any](history []T, viewOf func(T) *view.Service) []T {
+	kept, endpoints := 0, 0
+	for _, entry := range slices.Backward(history) {
+		endpoints += len(viewOf(entry).Endpoints)
+		if kept > 0 && (kept == MaxHistoryViews || endpoints > MaxHistoryEndpoints) {
+			break
+		}
+		kept++
+	}
+	return slices.Clone(history[len(history)-kept:])
+}
