@@ -49,13 +49,13 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 			"service name %s is %w by source %s", service, ErrTaken, r.Source)
 	}
 	body, err := json.Marshal(Record{Service: service, Source: source})
-	return store.Write{Key: store.Key{Kind: Kind, Name: service}, Expect: version, Body: body}, err
+	return store.Write{Key: key(service), Expect: version, Body: body}, err
 }
 
 // Release returns the write that frees the name. The write is unconditional, so the owner must
 // commit it together with a conditional deletion of its last record of the service.
 func Release(service string) store.Write {
-	return store.Write{Key: store.Key{Kind: Kind, Name: service}, Any: true, Delete: true}
+	return store.Write{Key: key(service), Any: true, Delete: true}
 }
 
 func (r Record) hint() string {
@@ -65,3 +65,5 @@ func (r Record) hint() string {
 		Lease:    ", or first deregister the service's instances",
 	}[r.Source]
 }
+
+func key(service string) store.Key { return store.Key{Kind: Kind, Name: service} }

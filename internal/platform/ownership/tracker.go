@@ -1,0 +1,122 @@
+package ownership
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Tracker claims and releases names for sources that store one record per instance. It requires
+// that all those records are created and deleted through it, and that their keys are not reused.
+// It is safe for concurrent use, but calls to Commit must not overlap.
+type Tracker struct {
+	store  store.Store
+	commit func(context.Context, []store.Write) error
+
+	mu      sync.Mutex
+	owners  map[store.Key]Record // instance records that exist or may exist
+	counts  map[Record]int
+	claimed map[Record]bool // committed, and not being released
+}
+
+// NewTracker returns a Tracker that reads from st and writes with commit.
+func NewTracker(st store.Store, commit func(context.Context, []store.Write) error) *Tracker {
+	return &Tracker{
+		store: st, commit: commit,
+		owners: map[store.Key]Record{}, counts: map[Record]int{}, claimed: map[Record]bool{},
+	}
+}
+
+// Track counts an instance record that is already stored.
+func (t *Tracker) Track(owner Record, key store.Key) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, ok := t.owners[key]; !ok {
+		t.owners[key] = owner
+		t.counts[owner]++
+	}
+}
+
+// Create commits an instance record, with the claim if one is needed. After an error the record
+// may exist, so the caller must delete it through Commit.
+func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error {
+	t.Track(owner, w.Key) // from here on, no release starts
+	for {
+		t.mu.Lock()
+		claimed := t.claimed[owner]
+		t.mu.Unlock()
+		if claimed {
+			return t.commit(ctx, []store.Write{w})
+		}
+		claim, err := Claim(ctx, t.store, owner.Service, owner.Source)
+		if err != nil {
+			return err
+		}
+		if err = t.commit(ctx, []store.Write{w, claim}); err == nil {
+			t.mu.Lock()
+			t.claimed[owner] = true
+			t.mu.Unlock()
+		}
+		if !lostRace(err) {
+			return err
+		}
+	}
+}
+
+// Commit commits any writes, and with them releases each name whose last records they delete.
+func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
+	all := slices.Clip(writes)
+	for owner := range t.vacated(writes) {
+		stored, version, _, err := records.Get[Record](ctx, t.store, Kind, owner.Service)
+		if err != nil && !errors.Is(err, errcode.NeedsOperator) {
+			return err
+		}
+		// Check again, because the version may be that of a concurrent Create. A later Create
+		// rewrites the record, so either it or this release conflicts.
+		if stored == owner && t.vacated(writes)[owner] {
+			all = append(all, store.Write{Key: key(owner.Service), Expect: version, Delete: true})
+		}
+	}
+	if err := t.commit(ctx, all); lostRace(err) {
+		return t.Commit(ctx, writes)
+	} else if err != nil {
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, w := range writes {
+		if owner, ok := t.owners[w.Key]; ok && w.Delete {
+			delete(t.owners, w.Key)
+			if t.counts[owner]--; t.counts[owner] == 0 {
+				delete(t.counts, owner)
+			}
+		}
+	}
+	return nil
+}
+
+// vacated returns the owners that the writes leave without records, and marks them unclaimed.
+func (t *Tracker) vacated(writes []store.Write) map[Record]bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	deleted, vacated := map[Record]int{}, map[Record]bool{}
+	for _, w := range writes {
+		if owner, ok := t.owners[w.Key]; ok && w.Delete {
+			if deleted[owner]++; deleted[owner] == t.counts[owner] {
+				vacated[owner] = true
+				delete(t.claimed, owner)
+			}
+		}
+	}
+	return vacated
+}
+
+func lostRace(err error) bool {
+	conflict := store.AsConflict(err)
+	return conflict != nil && conflict.Key.Kind == Kind
+}
