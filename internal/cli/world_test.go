@@ -313,6 +313,7 @@ func (p *plane) Probers() (all []scheduler.ProberState, unlooked int, observing 
 	}, 2, true
 }
 
+func (p *plane) AssessHosts(*service.World)                                  {}
 func (p *plane) Leading() bool                                               { return true }
 func (p *plane) Epoch() view.Epoch                                           { return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1} }
 func (p *plane) Alarms(string) []string                                      { return nil }

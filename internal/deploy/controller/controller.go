@@ -150,6 +150,15 @@ func (c *Control) RetryAt(id string) time.Time {
 	return time.Time{}
 }
 
+// AssessHosts sets the placement inputs of w that depend on the leader's clocks and verdicts. It
+// does nothing on a standby.
+func (c *Control) AssessHosts(w *service.World) {
+	if t := c.current(); t != nil {
+		own := t.cluster.world()
+		w.Gone, w.Load, w.Poor = own.Gone, own.Load, own.Poor
+	}
+}
+
 // Stops of a service that wait until callers have acknowledged that instances
 // leave; none where this control does not lead.
 func (c *Control) Stops(name string) []service.StopWait {

@@ -3,10 +3,10 @@ package controller
 import (
 	"encoding/json"
 	"slices"
-	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -51,84 +51,33 @@ func (e *edit) of(name string) *service.Snapshot {
 	return s
 }
 
-// read decodes d; what cannot be read is noted and false returned.
-func read[T any](e *edit, d store.Document, owner string) (service.Doc[T], bool) {
+// read decodes a record whose key names no service, and notes it if it is corrupt.
+func read[T any](e *edit, d store.Document) (service.Doc[T], bool) {
 	var v T
-	err := json.Unmarshal(d.Body, &v)
-	if err == nil {
-		return service.Doc[T]{Value: v, Version: d.Version}, true
-	}
-	if owner == "" {
+	if err := json.Unmarshal(d.Body, &v); err != nil {
 		e.m.odd[d.Key] = err.Error()
 		return service.Doc[T]{}, false
 	}
-	s := e.of(owner)
-	s.Broken = append(s.Broken, service.Broken{Kind: d.Kind, Name: d.Name, Version: d.Version, Problem: err.Error()})
-	return service.Doc[T]{}, false
-}
-
-// ownerOf a service's record, by its name alone; empty for other kinds.
-func ownerOf(k store.Key) string {
-	switch k.Kind {
-	case service.KindDesired, service.KindCatalog, service.KindRoutes:
-		return k.Name
-	case service.KindSaga, event.KindEvent:
-		return saga.OwnerOf(k.Name)
-	case service.KindRevision:
-		if i := strings.LastIndexByte(k.Name, '-'); i > 0 {
-			return k.Name[:i]
-		}
-		return k.Name
-	}
-	return ""
+	return service.Doc[T]{Value: v, Version: d.Version}, true
 }
 
 func (e *edit) put(d store.Document) {
-	owner := ownerOf(d.Key)
-	switch d.Kind {
-	case service.KindDesired:
-		if v, ok := read[service.Desired](e, d, owner); ok {
-			s := e.of(owner)
-			s.Desired, s.Intent = v, v.Value.Template.Digest(e.m.digestKey)
-		}
-	case service.KindCatalog:
-		if v, ok := read[service.Catalog](e, d, owner); ok {
-			e.of(owner).Catalog = v
-		}
-	case service.KindRoutes:
-		if v, ok := read[service.Routes](e, d, owner); ok {
-			e.of(owner).Routes = v
-		} else {
-			e.of(owner).LastRoutes = e.lastRoutes(owner)
-		}
-	case service.KindRevision:
-		if v, ok := read[service.Revision](e, d, owner); ok {
-			s := e.of(owner)
-			s.Revisions = insert(s.Revisions, v, func(a, b service.Doc[service.Revision]) int { return int(a.Value.Number - b.Value.Number) })
-		}
-	case service.KindSaga:
-		if v, ok := read[saga.Record](e, d, owner); ok {
-			s := e.of(owner)
-			s.Sagas = insert(s.Sagas, v, func(a, b service.Doc[saga.Record]) int { return strings.Compare(a.Value.ID, b.Value.ID) })
-		}
-	case event.KindEvent:
+	if owner := state.OwnerOf(d.Key); owner != "" {
 		s := e.of(owner)
-		s.Events = insert(s.Events, service.Doc[string]{Value: d.Name, Version: d.Version}, byValue)
-	default:
-		e.putOther(d)
+		state.Decode(s, d, e.m.digestKey)
+		if d.Kind == service.KindRoutes && !s.Routes.Exists() {
+			s.LastRoutes = e.lastRoutes(owner)
+		}
+		return
 	}
-}
-
-func (e *edit) putOther(d store.Document) {
 	switch d.Kind {
 	case service.KindHostName:
-		if v, ok := read[service.HostClaim](e, d, ""); ok {
-			s := e.of(v.Value.Service)
-			s.Claims = insert(s.Claims, service.Doc[string]{Value: d.Name, Version: d.Version}, byValue)
+		if v, ok := read[service.HostClaim](e, d); ok {
+			state.Decode(e.of(v.Value.Service), d, e.m.digestKey)
 			e.m.claims[d.Name] = v.Value.Service
 		}
 	case service.KindGateway:
-		v, ok := read[service.Gateway](e, d, "")
+		v, ok := read[service.Gateway](e, d)
 		if !ok {
 			v.Version = d.Version // a member of which nothing else is known may route by anything
 		}
@@ -139,22 +88,10 @@ func (e *edit) putOther(d store.Document) {
 			e.m.revokedHosts[host] = true
 		}
 	case service.KindHost:
-		if v, ok := read[workload.Host](e, d, ""); ok {
+		if v, ok := read[workload.Host](e, d); ok {
 			e.m.hosts[d.Name] = v
 		}
 	}
-}
-
-func byValue(a, b service.Doc[string]) int { return strings.Compare(a.Value, b.Value) }
-
-// insert keeps list in order; what is equal is replaced.
-func insert[T any](list []T, v T, order func(a, b T) int) []T {
-	i, found := slices.BinarySearchFunc(list, v, order)
-	if found {
-		list[i] = v
-		return list
-	}
-	return slices.Insert(list, i, v)
 }
 
 // drop takes what stood under the key out of the edited snapshots.
@@ -175,7 +112,7 @@ func (e *edit) drop(k store.Key) {
 		delete(e.m.hosts, k.Name)
 		return
 	}
-	if owner := ownerOf(k); owner != "" {
+	if owner := state.OwnerOf(k); owner != "" {
 		dropFrom(e.of(owner), k)
 	}
 }

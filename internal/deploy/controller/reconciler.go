@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
@@ -227,7 +228,7 @@ func (r *reconciler) countFailedReleases() {
 func (r *reconciler) forget() {
 	r.clocks.forget(
 		func(revision string) bool {
-			return r.mirror.snapshot(ownerOf(key(service.KindRevision, revision))).Revision(revision).Exists()
+			return r.mirror.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()
 		},
 		func(id string) bool { return r.mirror.snapshot(saga.OwnerOf(id)).Saga(id).Exists() },
 	)

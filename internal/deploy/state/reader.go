@@ -36,6 +36,8 @@ type Reader struct {
 	Hosts    Hosts
 	Gateways Gateways
 	Refusals *identity.Refusals
+	// AssessHosts sets Gone, Load and Poor to the values that the controller uses for placement.
+	AssessHosts func(*service.World)
 	// MayPick returns the callers that may still pick one of the instances.
 	MayPick func(service string, instances []string) routing.Pickers
 }

@@ -73,6 +73,7 @@ func (rd *Reader) hostsWorld(known []workload.Host) *service.World {
 			w.Of[i.Service] = append(w.Of[i.Service], i)
 		}
 	}
+	rd.AssessHosts(w)
 	w.ExpireRevokedHosts()
 	return w
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
@@ -86,7 +85,7 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 	}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: p.cfg.Now, log: p.log, event: t.event}
 	t.detection.begin(p.detected)
-	t.records = history.NewWriter(l.Commit, p.log)
+	t.records = history.NewWriter(p.cfg.Store, l.Commit, p.log)
 	t.archiver = t.newArchiver()
 	for {
 		had, ok := t.load(ctx)
@@ -191,10 +190,16 @@ func (t *term) standing(h had, sources []source.Source) (rows []registry.Instanc
 	}
 	for id, row := range h.rows {
 		h.handles[id] = row.Handle
-		deployed := slices.ContainsFunc(sources, func(s source.Source) bool {
-			return s.Name() == row.Source && s.Traits().Deployed
-		})
-		if row.Gone || deployed && (!t.lead.Knows(row.Service) || t.lead.Excluded(row.Scope)) {
+		var traits source.Traits
+		for _, s := range sources {
+			if s.Name() == row.Source {
+				traits = s.Traits()
+			}
+		}
+		if traits.Renewed {
+			t.records.Adopt(row)
+		}
+		if row.Gone || traits.Deployed && (!t.lead.Knows(row.Service) || t.lead.Excluded(row.Scope)) {
 			t.records.Unstage(id)
 			continue
 		}

@@ -15,7 +15,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -195,6 +197,13 @@ func TestALeaseIsRenewedByWhomRegisteredItOnly(t *testing.T) {
 func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.hosts.run(1)
+		var tx records.Tx
+		for name, owner := range map[string]string{"s": ownership.Host, "pay": ownership.External} {
+			tx.Put(ownership.Kind, name, 0, ownership.Record{Service: name, Source: owner})
+		}
+		if err := tx.Commit(context.Background(), r.store); err != nil {
+			t.Fatal(err)
+		}
 		r.declareExternal("pay", static.Endpoint{ID: "e1", Address: "pay.example:443"})
 		l := r.begin()
 		defer l.stop()
@@ -300,6 +309,27 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 		renew(ids, DefaultContract().ReturnAfter)
 		if got := l.of("m"); got != "eligible serving, eligible serving, eligible serving" {
 			t.Errorf("after its time they are %s", got)
+		}
+	})
+}
+
+func TestLease_NameIsReleasedWithLastInstanceInLaterTerm(t *testing.T) {
+	inRegion(t, func(r *rig) {
+		l := r.begin()
+		time.Sleep(time.Second)
+		ids := l.register(t, 2)
+		l.stop()
+		l = r.begin()
+		defer l.stop()
+		time.Sleep(time.Second)
+		for i, want := range []string{ownership.Lease, ""} {
+			if err := l.Deregister(ann, ids[i]); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(10 * time.Second)
+			if got, err := ownership.Owner(context.Background(), r.store, "m"); got != want || err != nil {
+				t.Errorf("after %d deregistrations: owner = %q, %v; want %q", i+1, got, err, want)
+			}
 		}
 	})
 }

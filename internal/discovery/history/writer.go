@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -34,6 +35,7 @@ const (
 // Writer stores transitions in order, together with changed instances. It is safe for concurrent use.
 type Writer struct {
 	commit func(context.Context, []store.Write) error
+	names  *ownership.Tracker
 	log    *slog.Logger
 
 	mu       sync.Mutex
@@ -73,9 +75,10 @@ type entry struct {
 }
 
 // NewWriter returns a Writer. The commit function must be fenced by the leader's epoch.
-func NewWriter(commit func(context.Context, []store.Write) error, log *slog.Logger) *Writer {
+func NewWriter(st store.Store, commit func(context.Context, []store.Write) error, log *slog.Logger) *Writer {
+	names := ownership.NewTracker(st, commit)
 	r := &Writer{
-		commit: commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
+		names: names, commit: names.Commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
 		kept: map[string][]entry{}, last: map[string]map[string]lastly{}, rows: map[string]rowWrite{},
 		known: map[string]registry.Instance{},
 	}
@@ -393,9 +396,23 @@ func (r *Writer) Stored() (n int) {
 	return n
 }
 
-// Persist stores an instance synchronously.
+// Persist stores an instance synchronously. Its source owns the service name until the last such
+// instance is deleted.
 func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
-	return r.commit(ctx, []store.Write{rowWrite{row: lasting(x)}.write(x.ID)})
+	err := r.names.Create(ctx, ownerOf(x), rowWrite{row: lasting(x)}.write(x.ID))
+	if err != nil {
+		r.Unstage(x.ID) // it may have been stored despite the error
+	}
+	return err
+}
+
+// Adopt takes over an instance that an earlier term stored with Persist.
+func (r *Writer) Adopt(x registry.Instance) {
+	r.names.Track(ownerOf(x), store.Key{Kind: KindInstance, Name: x.ID})
+}
+
+func ownerOf(x registry.Instance) ownership.Record {
+	return ownership.Record{Service: x.Service, Source: string(x.Source)}
 }
 
 // Load indexes the stored transitions and instances, skipping corrupt ones. It returns each

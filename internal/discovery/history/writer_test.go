@@ -9,7 +9,7 @@ import (
 )
 
 func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
-	r, living := NewWriter(nil, nil), func(id string) bool { return id == "lives" }
+	r, living := NewWriter(nil, nil, nil), func(id string) bool { return id == "lives" }
 	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", SealWith + 100: "gone"} {
 		r.note(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
 	}

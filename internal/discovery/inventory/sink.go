@@ -2,7 +2,7 @@ package inventory
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"sync"
 	"time"
 
@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
 // sink implements source.Sink for one source.
@@ -82,14 +83,9 @@ func (s *sink) Update(e source.Event) {
 	}
 }
 
-func (s *sink) Report(scope, id string, r source.Readiness) error {
+func (s *sink) Report(scope, id string, r source.Readiness) {
 	defer s.lock().Unlock()
-	x, _ := s.in.reg.Get(id)
-	if err := s.deployedElsewhere(x.Service); err != nil {
-		return err
-	}
 	s.in.report(scopeID{s.name, scope}, id, r)
-	return nil
 }
 
 func (s *sink) Fail(scope string, err error) {
@@ -118,7 +114,7 @@ func (s *sink) PortEvidence(id string) (reached, refused bool) {
 func (s *sink) Create(ctx context.Context, x registry.Instance) error {
 	x.Source = s.name
 	lock := s.lock()
-	if err := s.conflict(x.Service, x.Address); err != nil {
+	if err := s.conflict(x.Address); err != nil {
 		lock.Unlock()
 		return err
 	}
@@ -130,43 +126,26 @@ func (s *sink) Create(ctx context.Context, x registry.Instance) error {
 	if err != nil {
 		s.in.reg.Remove(x.ID)
 		delete(s.in.instances, x.ID)
+		if errors.Is(err, ownership.ErrTaken) {
+			return err
+		}
 		return errcode.New(errcode.Unavailable, "register again", "cannot store the registration: %w", err)
 	}
 	s.in.put(x)
 	return nil
 }
 
-func (s *sink) Conflict(service, address string) error {
+func (s *sink) Conflict(address string) error {
 	defer s.lock().Unlock()
-	return s.conflict(service, address)
+	return s.conflict(address)
 }
 
-func (s *sink) conflict(service, address string) error {
-	if err := s.deployedElsewhere(service); err != nil {
-		return err
-	}
+func (s *sink) conflict(address string) error {
 	for x := range s.in.reg.All() {
-		switch {
-		case x.Gone || x.Source == s.name:
-		case x.Service == service:
-			return ownedBy(x.Source, "service "+service)
-		case x.Address == address:
-			return ownedBy(x.Source, fmt.Sprintf("address %s (instance %s of %s)", address, x.ID, x.Service))
+		if x.Address == address && !x.Gone && x.Source != s.name {
+			return errcode.New(errcode.Invalid, "use another address",
+				"address %s (instance %s of %s) belongs to source %s", address, x.ID, x.Service, x.Source)
 		}
 	}
 	return nil
-}
-
-func (s *sink) deployedElsewhere(service string) error {
-	for _, other := range s.in.sinks {
-		if other != s && other.traits.Deployed && s.in.cfg.Deployments.Knows(service) {
-			return ownedBy(other.name, "service "+service)
-		}
-	}
-	return nil
-}
-
-func ownedBy(owner registry.Source, what string) error {
-	return errcode.New(errcode.Invalid, "use another service name or address",
-		"%s belongs to source %s", what, owner)
 }

@@ -30,7 +30,8 @@ type Traits struct {
 	Deployed bool
 	// OutcomesOnly means that the instances are not probed and send no self-reports.
 	OutcomesOnly bool
-	// Renewed means that the source sends no listings. It confirms each instance with Sink.Report.
+	// Renewed means that the source sends no listings. It adds each instance with Sink.Create and
+	// confirms it with Sink.Report.
 	Renewed bool
 	// MaxLag is the age at which a scope's data counts as stale. The default is 10s.
 	MaxLag time.Duration
@@ -50,8 +51,8 @@ type Sink interface {
 	Wake()
 	// Update applies an event, and amends the listing of its scope if there is one.
 	Update(Event)
-	// Report submits readiness evidence once. It fails if the source has lost the service.
-	Report(scope, id string, r Readiness) error
+	// Report submits readiness evidence once.
+	Report(scope, id string, r Readiness)
 	// Fail reports that a scope cannot be read. Its instances stay registered.
 	Fail(scope string, err error)
 	// Forget discards the listing of a scope. Its instances stay registered.
@@ -62,9 +63,10 @@ type Sink interface {
 
 // Registrar is the part of Sink for sources whose only record of an instance is the registry.
 type Registrar interface {
-	// Conflict returns an error if the service or the address belongs to another source.
-	Conflict(service, address string) error
-	// Create adds an instance unless it conflicts. When it returns nil, the instance is on disk.
+	// Conflict returns an error if the address belongs to another source.
+	Conflict(address string) error
+	// Create adds an instance and claims its service name, unless another source has the name or
+	// the address. When it returns nil, the instance is on disk.
 	Create(ctx context.Context, x registry.Instance) error
 	// PortEvidence reports whether probers and clients recently reached the instance or were refused.
 	PortEvidence(id string) (reached, refused bool)

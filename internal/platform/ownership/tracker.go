@@ -13,7 +13,7 @@ import (
 
 // Tracker claims and releases names for sources that store one record per instance. It requires
 // that all those records are created and deleted through it, and that their keys are not reused.
-// It is safe for concurrent use, but calls to Commit must not overlap.
+// It is safe for concurrent use, but commits that delete those records must not overlap.
 type Tracker struct {
 	store  store.Store
 	commit func(context.Context, []store.Write) error

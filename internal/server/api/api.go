@@ -50,6 +50,8 @@ type Leader interface {
 	// RetryAt is when a saga that waits is tried again, by the leader's own
 	// clock, which began anew with it; zero where it waits for nothing.
 	RetryAt(saga string) time.Time
+	// AssessHosts sets Gone, Load and Poor to the values that the controller uses for placement.
+	AssessHosts(*service.World)
 	// Stops of a service that wait for callers.
 	Stops(service string) []service.StopWait
 	// RetireGateway ends the membership of a gateway and commits the writes atomically with that.
@@ -172,7 +174,7 @@ func New(c Config) *API {
 	a := &API{log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Refusals: c.Refusals,
-		MayPick: c.Views.MayPick,
+		MayPick: c.Views.MayPick, AssessHosts: c.Leader.AssessHosts,
 	}
 	a.Artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,

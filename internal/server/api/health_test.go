@@ -37,7 +37,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		"failed rollout": {func(w *world) {
 			w.put(service.KindSaga, "hello.s1", record(1, saga.Failed))
 			w.put(service.KindRevision, "hello-00002", service.Revision{
-				Name: "hello-00002", Service: "hello", Slots: []service.Slot{{ID: "c", Host: "h1"}},
+				Name: "hello-00002", Number: 2, Service: "hello", Slots: []service.Slot{{ID: "c", Host: "h1"}},
 			})
 		}, ready, "", 2},
 		"host killed":       {kill, unknown, service.ReasonHostUnreachable, 0},

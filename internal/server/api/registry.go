@@ -45,11 +45,11 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 	if err := a.challenges.CheckAddress(who, r.Address); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "use the HOST:PORT at which clients reach the instance", err)
 	}
-	// Fail before the challenge if the name is taken. The registry commits the actual claim.
-	if _, err := ownership.Claim(ctx, a.store, r.Service, ownership.Lease); err != nil {
+	if err := a.registry.Admits(r); err != nil {
 		return nil, err
 	}
-	if err := a.registry.Admits(r); err != nil {
+	// Fail before the challenge if the name is taken. The registry commits the actual claim.
+	if _, err := ownership.Claim(ctx, a.store, r.Service, ownership.Lease); err != nil {
 		return nil, err
 	}
 	if m.GetChallenge() == "" {

@@ -212,3 +212,13 @@ func TestLogsAreStreamed(t *testing.T) {
 		}
 	})
 }
+
+func TestSnapshot_ExcludesServicesWithSamePrefix(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *world) {
+		w.must(&fairleadv1.DeployRequest{Service: "web-2"})
+		w.put(service.KindRevision, "web-2-00001", service.Revision{Name: "web-2-00001", Service: "web-2"})
+		if s, _, err := w.api.services.state.Snapshot(w.ctx, "web"); err != nil || !s.Empty() {
+			t.Errorf("Snapshot = %+v, %v; want an empty one", s, err)
+		}
+	})
+}

@@ -129,6 +129,7 @@ func (w *world) Logs(_ context.Context, q service.LogQuery, emit func([]service.
 	return emit(w.lines)
 }
 
+func (w *world) AssessHosts(*service.World)      {}
 func (w *world) Leading() bool                   { return true }
 func (w *world) Epoch() view.Epoch               { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
 func (w *world) RetryAt(string) time.Time        { return w.retryAt }

@@ -113,7 +113,7 @@ func (s *Source) Admits(r Registration) error {
 	if err := s.authorize(r); err != nil {
 		return err
 	}
-	return s.sink.Conflict(r.Service, r.Address)
+	return s.sink.Conflict(r.Address)
 }
 
 func (s *Source) authorize(r Registration) error {
@@ -199,12 +199,10 @@ func (s *Source) Renew(by, id string, report workload.Word) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l, err := s.find(by, id)
-	if err == nil {
-		err = s.sink.Report(by, id, source.Readiness{State: workload.InstanceLive, SelfReport: report})
-	}
 	if err != nil {
 		return err
 	}
+	s.sink.Report(by, id, source.Readiness{State: workload.InstanceLive, SelfReport: report})
 	l.renewed = s.now
 	if l.Expired {
 		l.Expired, l.refusals = false, 0
