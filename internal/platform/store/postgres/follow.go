@@ -12,7 +12,7 @@ import (
 )
 
 // follow is the following goroutine: it brings what any process commits into
-// the tail, on a connection of its own. It ends with the store.
+// the feed, on a connection of its own. It ends with the store.
 func (s *Store) follow() {
 	pause := pauses{}
 	lost := false
@@ -74,7 +74,7 @@ func (s *Store) listen(conn *pgx.Conn) (listens bool, _ error) {
 	return true, nil
 }
 
-// awaitCommit waits until the tail may lack something.
+// awaitCommit waits until the feed may lack something.
 func (s *Store) awaitCommit(conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(s.alive, s.options.limits.poll)
 	defer cancel()
@@ -87,7 +87,7 @@ func (s *Store) awaitCommit(conn *pgx.Conn) error {
 			return err
 		}
 		sequence, err := strconv.ParseUint(n.Payload, 10, 64)
-		if at, _ := s.tail.at(); err != nil || sequence > at {
+		if at := s.feed.Sequence(); err != nil || sequence > at {
 			return nil
 		}
 	}
@@ -100,7 +100,7 @@ func (s *Store) observeIn(conn *pgx.Conn) error {
 	return s.observe(ctx, conn)
 }
 
-// catchUp reads the log until the tail is at its end.
+// catchUp reads the log until the feed is at its end.
 func (s *Store) catchUp(conn *pgx.Conn) error {
 	for {
 		more, err := s.readPortion(conn)
@@ -113,34 +113,34 @@ func (s *Store) catchUp(conn *pgx.Conn) error {
 func (s *Store) readPortion(conn *pgx.Conn) (more bool, _ error) {
 	ctx, cancel := context.WithTimeout(s.alive, s.options.limits.read)
 	defer cancel()
-	at, _ := s.tail.at() // before the read: the writing goroutine may add to it meanwhile
-	p, err := s.readLog(ctx, conn, at)
+	at := s.feed.Sequence() // before the read: the writing goroutine may add to it meanwhile
+	commits, newest, err := s.readLog(ctx, conn, at)
 	if errors.Is(err, store.ErrTooOld) {
 		return true, s.skip(ctx, conn)
 	}
 	switch {
 	case err != nil:
 		return false, err
-	case p.sequence < at:
-		s.options.Log.Error("the server has lost commits: watchers end, and list again", "store", s.place(), "had", at, "has", p.sequence)
-		s.tail.rewind(p.sequence)
+	case newest < at:
+		s.options.Log.Error("the server has lost commits: watchers end, and list again", "store", s.place(), "had", at, "has", newest)
+		s.feed.Invalidate(newest, fmt.Errorf("the server has lost commits: the watch is %w, which is at %d", store.ErrFuture, newest))
 		return false, nil
-	case len(p.commits) == 0:
+	case len(commits) == 0:
 		return false, nil
 	}
-	if !s.tail.append(at, p.commits) {
+	if !s.feed.Append(at, commits) {
 		return true, nil // the writing goroutine was faster; it may not have all of this
 	}
-	return p.commits[len(p.commits)-1].Sequence < p.sequence, nil
+	return commits[len(commits)-1].Sequence < newest, nil
 }
 
-// skip moves the tail past what is no longer kept; watchers who need that are
+// skip moves the feed past what is no longer kept; watchers who need that are
 // told so when they read.
 func (s *Store) skip(ctx context.Context, conn *pgx.Conn) error {
 	var sequence, floor uint64
 	if err := conn.QueryRow(ctx, s.queries.bounds).Scan(&sequence, &floor); err != nil {
 		return err
 	}
-	s.tail.reset(floor)
+	s.feed.Reset(floor)
 	return nil
 }

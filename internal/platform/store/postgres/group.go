@@ -228,7 +228,7 @@ func (s *Store) commit(t *transaction) error {
 	timer.Stop()
 	switch {
 	case err == nil && !s.warned.Swap(false):
-		s.tail.append(t.head.sequence, t.commits)
+		s.feed.Append(t.head.sequence, t.commits)
 		return nil
 	case err == nil:
 		err = errors.New("the server warns that a commit may lack its standby")

@@ -24,6 +24,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
@@ -110,7 +111,7 @@ type Store struct {
 	incarnation string // empty until the schema was read
 	pool        *pgxpool.Pool
 	queue       *queue.Queue
-	tail        *tail
+	feed        *feed.Feed
 	guarantee   atomic.Pointer[store.Guarantee]
 	warned      atomic.Bool // the server warned of something while the writer committed
 
@@ -155,7 +156,7 @@ func (s *Store) start(ctx context.Context) error {
 	h, err := s.prepareSchema(ctx, conn)
 	if err == nil {
 		s.incarnation = h.incarnation
-		s.tail = newTail(h.sequence)
+		s.feed = feed.New(s.alive, h.sequence, feed.Log{Bounds: s.logBounds, Read: s.awaitLog})
 		s.pool, err = s.newPool(ctx)
 	}
 	if err != nil {

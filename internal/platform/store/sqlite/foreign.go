@@ -32,7 +32,7 @@ func (s *Store) noticeForeign() {
 	}
 	s.position, s.foreign = p, count
 	s.options.Log.Warn("another program has written to the store: what stands in it is read anew", "path", s.options.Path)
-	s.tail.disown(p.sequence)
+	s.feed.Invalidate(p.sequence, fmt.Errorf("another program has written to the store: the watch is %w", store.ErrTooOld))
 }
 
 // ownWrites remembers the count as it is, for an engine that was just opened.
@@ -41,8 +41,4 @@ func (s *Store) ownWrites(e *engine) error {
 		return fmt.Errorf("cannot read the count of foreign writes: %w", err)
 	}
 	return nil
-}
-
-func errForeign(from uint64) error {
-	return fmt.Errorf("cannot watch from %d: %w: another program has written to it since", from, store.ErrTooOld)
 }

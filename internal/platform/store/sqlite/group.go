@@ -144,7 +144,9 @@ func (s *Store) transact(group []*queue.Request) ([]answer, error) {
 	s.position = t.position
 	s.grown(t.commits)
 	if s.look() == nil { // else nobody may hear of the commit
-		s.tail.append(t.commits)
+		if !s.feed.Append(t.commits[0].Sequence-1, t.commits) {
+s.feed.Reset(t.position.sequence)
+}
 	}
 	return answers, nil
 }
@@ -259,6 +261,6 @@ func (s *Store) reopen() error {
 		return errors.Join(diagnosed(s.options.Path, err), e.close())
 	}
 	s.engine, s.position, s.torn = e, p, false
-	s.tail.reset(p.sequence)
+	s.feed.Reset(p.sequence)
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
@@ -78,7 +79,8 @@ type Store struct {
 	ballast     *ballast // used by the writing goroutine, after Open
 	incarnation string
 	queue       *queue.Queue
-	tail        *tail
+	feed        *feed.Feed
+	endFeed     context.CancelCauseFunc
 
 	// connections guards engine, and what files knows of its log: held for
 	// reading by every query and look, for writing while the engine is exchanged.
@@ -162,7 +164,8 @@ func (s *Store) start() error {
 		return err
 	}
 	s.engine, s.position, s.incarnation = e, p, p.incarnation
-	s.tail = newTail(p.sequence)
+	ctx, cancel := context.WithCancelCause(context.Background())
+	s.feed, s.endFeed = feed.New(ctx, p.sequence, feed.Log{Bounds: s.logBounds, Read: s.readLog}), cancel
 	if err := s.ballast.allocate(); err != nil {
 		s.options.Log.Warn("no room for the store's ballast: only deletes and essential writes are recorded", "path", s.ballast.path, "error", err)
 	}
@@ -206,6 +209,7 @@ func (s *Store) Close() error {
 	var err error
 	s.closing.Do(func() {
 		close(s.done)
+		s.endFeed(store.ErrClosed)
 		s.queue.Close()
 		<-s.ended
 		s.connections.Lock()

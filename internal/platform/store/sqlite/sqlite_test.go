@@ -109,7 +109,7 @@ func TestTheLogIsBoundedInBytesAndIdentitiesStay(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	s.tail.reset(200) // reads the file from here on
+	s.feed.Reset(200) // reads the file from here on
 	for want := uint64(196); want <= 200; want++ {
 		c, err := w.Next(t.Context())
 		if err != nil || c.Sequence != want || c.ApplyID != fmt.Sprintf("a%03d", want-1) || len(c.Changes) != 1 {
@@ -134,7 +134,7 @@ func TestAWatcherFarBehindReadsTheFileInPortions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.tail.reset(n)
+	s.feed.Reset(n)
 	w, err := s.Watch(t.Context(), 0)
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,127 @@
+// Package feed implements store watches over a database's commit log. It caches the newest commits,
+// so only watchers that fall behind read the database.
+package feed
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sort"
+	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// Limits of the cache.
+const (
+	maxCommits = 512
+	maxBytes   = 1 << 20 // of document bodies
+)
+
+// Log reads a database's commit log. Sequences increase but may have gaps.
+type Log struct {
+	// Bounds returns the newest sequence, and the sequence up to which the log has been pruned.
+	Bounds func(ctx context.Context) (newest, floor uint64, err error)
+	// Read returns one or more whole commits that directly follow from. An error ends the watcher.
+	Read func(ctx context.Context, from uint64) ([]store.Commit, error)
+}
+
+// Feed delivers commits to watchers. It is safe for concurrent use.
+type Feed struct {
+	log     Log
+	alive   context.Context
+	changed notify.Broadcast
+
+	mu           sync.Mutex
+	base, newest uint64
+	commits      []store.Commit // all commits in (base, newest]
+	bytes        int
+	watchers     context.Context // parent of the watchers started since the last Invalidate
+	endWatchers  context.CancelCauseFunc
+}
+
+// New returns a feed for a log that ends at sequence. When ctx is canceled, watchers fail with its
+// cause, or with store.ErrClosed if it has none.
+func New(ctx context.Context, sequence uint64, log Log) *Feed {
+	f := &Feed{log: log, alive: ctx, base: sequence, newest: sequence}
+	f.watchers, f.endWatchers = context.WithCancelCause(ctx)
+	return f
+}
+
+// Sequence returns the newest sequence known to the feed.
+func (f *Feed) Sequence() uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.newest
+}
+
+// Append publishes the commits that directly follow previous. If the feed does not end at previous,
+// it does nothing and returns false.
+func (f *Feed) Append(previous uint64, commits []store.Commit) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.newest != previous {
+		return false
+	}
+	for _, c := range commits {
+		f.commits, f.newest = append(f.commits, c), c.Sequence
+		f.bytes += size(c)
+	}
+	n := 0
+	for ; len(f.commits)-n > maxCommits || f.bytes > maxBytes; n++ {
+		f.bytes -= size(f.commits[n])
+		f.base = f.commits[n].Sequence
+	}
+	f.commits = slices.Delete(f.commits, 0, n)
+	f.changed.Notify()
+	return true
+}
+
+func size(c store.Commit) (n int) {
+	for _, change := range c.Changes {
+		n += len(change.Body)
+	}
+	return n
+}
+
+// Reset empties the cache and continues from sequence. Watchers read earlier commits from the log.
+func (f *Feed) Reset(sequence uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.resetLocked(sequence)
+}
+
+// Invalidate is like Reset, but ends the current watchers with cause. It is for changes that the log
+// does not record, after which watchers must list again.
+func (f *Feed) Invalidate(sequence uint64, cause error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.endWatchers(cause)
+	f.watchers, f.endWatchers = context.WithCancelCause(f.alive)
+	f.resetLocked(sequence)
+}
+
+func (f *Feed) resetLocked(sequence uint64) {
+	f.base, f.newest, f.commits, f.bytes = sequence, sequence, nil, 0
+	f.changed.Notify()
+}
+
+// after returns a copy of the commit after from, or a channel to wait on if there is none yet. It
+// returns neither if the commit is no longer cached.
+func (f *Feed) after(from uint64) (store.Commit, <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if from >= f.newest {
+		return store.Commit{}, f.changed.Wait()
+	}
+	if from < f.base {
+		return store.Commit{}, nil
+	}
+	c := f.commits[sort.Search(len(f.commits), func(i int) bool { return f.commits[i].Sequence > from })]
+	c.Changes = slices.Clone(c.Changes)
+	for i := range c.Changes {
+		c.Changes[i].Body = bytes.Clone(c.Changes[i].Body)
+	}
+	return c, nil
+}
