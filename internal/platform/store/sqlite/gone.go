@@ -158,7 +158,7 @@ func (s *Store) lose(cause error) {
 			"stop it, put the store's folder back from a copy or let it begin empty, and start it again", cause)
 		s.options.Log.Error("the store's files are gone: nothing more is recorded", "path", s.options.Path, "error", s.lostErr)
 		close(s.lost)
-s.endFeed(s.lostErr)
+		s.endFeed(s.lostErr)
 	})
 }
 

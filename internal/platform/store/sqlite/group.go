@@ -145,8 +145,8 @@ func (s *Store) transact(group []*queue.Request) ([]answer, error) {
 	s.grown(t.commits)
 	if s.look() == nil { // else nobody may hear of the commit
 		if !s.feed.Append(t.commits[0].Sequence-1, t.commits) {
-s.feed.Reset(t.position.sequence)
-}
+			s.feed.Reset(t.position.sequence)
+		}
 	}
 	return answers, nil
 }
