@@ -71,7 +71,7 @@ func TestRoutesThatCannotBeReadInAFirstDeployAreUnknownAndNotEmpty(t *testing.T)
 	if why, reached := s.MayRoute(&service.World{}).Revision("hello-00001"); !reached {
 		t.Errorf("what stands may be stopped: %s", why)
 	}
-	if said := s.UnreadRoutes(); !strings.Contains(said, "the routes of hello (version 5) cannot be read") || !strings.Contains(said, "100% to hello-00001 stands") {
+	if said := s.UnreadRoutes(); !strings.Contains(said, "routes of hello (version 5) cannot be read") || !strings.Contains(said, "100% to hello-00001") {
 		t.Errorf("it is said: %s", said)
 	}
 
@@ -87,7 +87,7 @@ func TestRoutesThatCannotBeReadInAFirstDeployAreUnknownAndNotEmpty(t *testing.T)
 	if got := next.folded(); got != "unknown" || !next.snapshot("hello").RoutesInDoubt(&service.World{}) {
 		t.Errorf("a new leader takes it for %s", got)
 	}
-	if said := next.snapshot("hello").UnreadRoutes(); !strings.Contains(said, "no view of it is published") {
+	if said := next.snapshot("hello").UnreadRoutes(); !strings.Contains(said, "cached routes") {
 		t.Errorf("it is said: %s", said)
 	}
 	// What the catalog holds is known.

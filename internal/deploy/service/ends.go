@@ -74,11 +74,11 @@ func howEnded(i workload.Instance) string {
 	return i.Before
 }
 
-func (s *Snapshot) planEnds(w *World) Work {
-	if !slices.ContainsFunc(w.Of[s.Service], func(i workload.Instance) bool { return i.Restarts > 0 || i.State == workload.InstanceExited }) {
+func (p planner) planEnds() Work {
+	if !slices.ContainsFunc(p.w.Of[p.s.Service], func(i workload.Instance) bool { return i.Restarts > 0 || i.State == workload.InstanceExited }) {
 		return Work{} // as ever, and cheaply
 	}
-	if ends := s.Ends(w); len(ends) > 0 {
+	if ends := p.s.Ends(p.w); len(ends) > 0 {
 		return Work{Kind: WorkEnds, Revision: ends[0].Revision.Name, Reason: ends[0].Text()}
 	}
 	return Work{}

@@ -33,9 +33,9 @@ func (r Revision) Predecessors(w *World) []workload.Instance {
 const exclusiveStrayAfter = 2 * time.Second
 
 // strayDelay returns how long a process may run without a slot before it is stopped.
-func (s *Snapshot) strayDelay(i workload.Instance, w *World) time.Duration {
-	switch lead := s.Revision(Lead(s.Catalog.Value.Traffic)).Value; {
-	case s.startBlocked(lead, w):
+func (f strayFinder) strayDelay(i workload.Instance) time.Duration {
+	switch lead := f.s.Revision(Lead(f.s.Catalog.Value.Traffic)).Value; {
+	case f.s.startBlocked(lead, f.w):
 		return 0 // requests are queued until the strays have stopped
 	case lead.Exclusive() && i.State != workload.InstanceDraining:
 		return exclusiveStrayAfter
@@ -86,18 +86,18 @@ func (d Desired) UnpinCommand() string {
 }
 
 // planLostExclusive raises an alert for an exclusive instance that cannot be replaced safely.
-func (s *Snapshot) planLostExclusive(w *World) Work {
-	r := s.Revision(Lead(s.Catalog.Value.Traffic)).Value
+func (p planner) planLostExclusive() Work {
+	r := p.s.Revision(Lead(p.s.Catalog.Value.Traffic)).Value
 	if !r.Exclusive() {
 		return Work{}
 	}
 	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-		if w.Revoked[slot.Host] && !w.IsRetired(slot.Host) {
+		if p.w.Revoked[slot.Host] && !p.w.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"the exclusive instance %s may still run, so it is not replaced: %s",
 				slot.ID, RevokedHostAdvice(slot.Host))}
 		}
-		if w.Gone[slot.Host] && !w.IsRetired(slot.Host) {
+		if p.w.Gone[slot.Host] && !p.w.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
 					"replaced. Restore the host, or shut it down and run `fairlead hosts retire %[1]s`",

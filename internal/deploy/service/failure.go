@@ -74,9 +74,9 @@ func (s *Snapshot) failedGeneration() (generation int32) {
 	return generation
 }
 
-func (s *Snapshot) trafficFailed() bool {
-	return slices.ContainsFunc(s.Sagas, func(r Doc[saga.Record]) bool {
-		return r.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(r.Value)
+func (p planner) trafficFailed() bool {
+	return slices.ContainsFunc(p.s.Sagas, func(r Doc[saga.Record]) bool {
+		return r.Value.Kind == WorkTraffic && p.s.Desired.Value.BlockedBy(r.Value)
 	})
 }
 

@@ -58,33 +58,39 @@ type Work struct {
 // arguments. The order is the order of what matters: a delete, then what is in
 // flight, then what someone wants, then what has drifted, then what can go.
 func Plan(s *Snapshot, w *World) Work {
-	work := s.plan(w)
+	work := planner{s, w}.plan()
 	if recorded := s.Catalog.Value.NeedsOperator; work.Kind == WorkNone && s.Catalog.Exists() && recorded != work.NeedsOperator {
 		work.Kind, work.Reason = WorkNeeds, "what only a person can settle is recorded, or that it is settled"
 	}
 	return work
 }
 
-func (s *Snapshot) plan(w *World) Work {
-	if why := s.unreadable(); why != "" {
+// planner holds the rules that choose a service's next work. Each plan method is one rule.
+type planner struct {
+	s *Snapshot
+	w *World
+}
+
+func (p planner) plan() Work {
+	if why := p.s.unreadable(); why != "" {
 		return Work{NeedsOperator: why}
 	}
-	if work, alone := s.planDelete(w); alone {
+	if work, alone := p.planDelete(); alone {
 		return work
 	}
-	if !s.Desired.Exists() {
-		return s.planLeftovers(w)
+	if !p.s.Desired.Exists() {
+		return p.planLeftovers()
 	}
-	work, alone := s.planOpen(w)
+	work, alone := p.planOpen()
 	if work.Kind != WorkNone || alone {
 		return work
 	}
 	needs := work.NeedsOperator
-	for _, next := range []func(*World) Work{
-		s.planLostExclusive, s.planInTurn, s.planTraffic, s.planScale, s.planRestart, s.planObserve,
-		s.planRepairRoutes, s.planRefused, s.planCool, s.planRepairSlots, s.planEnds, s.planRewarm, s.planCollect, s.planStrays, s.planClaims, s.planTrim,
+	for _, next := range []func() Work{
+		p.planLostExclusive, p.planInTurn, p.planTraffic, p.planScale, p.planRestart, p.planObserve,
+		p.planRepairRoutes, p.planRefused, p.planCool, p.planRepairSlots, p.planEnds, p.planRewarm, p.planCollect, p.planStrays, p.planClaims, p.planTrim,
 	} {
-		work := next(w)
+		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)
 		if work.Kind != WorkNone {
 			work.NeedsOperator = needs
@@ -106,43 +112,43 @@ func (s *Snapshot) unreadable() string {
 	return ""
 }
 
-func (s *Snapshot) planDelete(w *World) (work Work, alone bool) {
-	for _, r := range s.Sagas {
+func (p planner) planDelete() (work Work, alone bool) {
+	for _, r := range p.s.Sagas {
 		if r.Value.Kind != WorkDelete || !r.Value.Open() {
 			continue
 		}
-		if why := w.Parked(r.Value); why != "" {
+		if why := p.w.Parked(r.Value); why != "" {
 			return Work{NeedsOperator: why}, true
 		}
-		newer := s.Desired.Value.Generation > r.Value.Generation
-		if r.Value.State == saga.Running || newer || w.Due(r.Value) {
+		newer := p.s.Desired.Value.Generation > r.Value.Generation
+		if r.Value.State == saga.Running || newer || p.w.Due(r.Value) {
 			return resume(r, "the service is being deleted"), true
 		}
 		return Work{}, true
 	}
-	if s.Desired.Exists() && s.Desired.Value.Deleted {
-		return Work{Kind: WorkDelete, Reason: fmt.Sprintf("generation %d deletes the service", s.Desired.Value.Generation)}, true
+	if p.s.Desired.Exists() && p.s.Desired.Value.Deleted {
+		return Work{Kind: WorkDelete, Reason: fmt.Sprintf("generation %d deletes the service", p.s.Desired.Value.Generation)}, true
 	}
 	return Work{}, false
 }
 
 // planLeftovers ends what outlived its desired document.
-func (s *Snapshot) planLeftovers(w *World) Work {
-	if len(s.Revisions)+len(s.Sagas) > 0 || s.Catalog.Exists() {
+func (p planner) planLeftovers() Work {
+	if len(p.s.Revisions)+len(p.s.Sagas) > 0 || p.s.Catalog.Exists() {
 		return Work{NeedsOperator: "there are records of this service and no desired document; deploy it again, or delete it once deployed"}
 	}
-	if s.Routes.Exists() && s.Routes.Value.Plan.Deleted && s.everyGatewayKeepsRoutes(w) {
+	if p.s.Routes.Exists() && p.s.Routes.Value.Plan.Deleted && p.everyGatewayKeepsRoutes() {
 		return Work{Kind: WorkDropRoutes, Reason: "every known gateway has kept that the service is gone"}
 	}
-	return s.planStrays(w)
+	return p.planStrays()
 }
 
 // everyGatewayKeepsRoutes says that no known gateway holds a table from before
 // the routes in force, served or kept.
-func (s *Snapshot) everyGatewayKeepsRoutes(w *World) bool {
-	for _, g := range w.Gateways {
-		floor, unknown := g.floorOf(s.Service, w)
-		if unknown || floor < s.Routes.Version {
+func (p planner) everyGatewayKeepsRoutes() bool {
+	for _, g := range p.w.Gateways {
+		floor, unknown := g.floorOf(p.s.Service, p.w)
+		if unknown || floor < p.s.Routes.Version {
 			return false
 		}
 	}
@@ -151,39 +157,39 @@ func (s *Snapshot) everyGatewayKeepsRoutes(w *World) bool {
 
 // planOpen looks at what is in flight. Alone says that nothing else may be
 // done to the service meanwhile.
-func (s *Snapshot) planOpen(w *World) (work Work, alone bool) {
+func (p planner) planOpen() (work Work, alone bool) {
 	needs := ""
-	for _, doc := range s.Sagas {
+	for _, doc := range p.s.Sagas {
 		r := doc.Value
 		if !r.Open() {
 			continue
 		}
-		if why := w.Parked(r); why != "" {
+		if why := p.w.Parked(r); why != "" {
 			return Work{NeedsOperator: why}, true
 		}
-		ends := cmp.Or(s.AbortedBy(r), s.Superseded(r))
+		ends := cmp.Or(p.s.AbortedBy(r), p.s.Superseded(r))
 		switch {
 		case ends != "" && r.State != saga.Compensating:
 			return resume(doc, ends), true
-		case r.State != saga.Compensating && s.HeldAt(r) != "" && s.Routes.Value.Saga != r.ID:
+		case r.State != saga.Compensating && p.s.HeldAt(r) != "" && p.s.Routes.Value.Saga != r.ID:
 			continue // a person holds it, and what serves is looked after meanwhile
-		case r.State != saga.Compensating && s.HeldAt(r) != "":
+		case r.State != saga.Compensating && p.s.HeldAt(r) != "":
 			return Work{}, true // as before, with what it has published
 		case r.State == saga.Running:
 			return resume(doc, "it is in flight"), true
 		case r.State == saga.Compensating:
-			if r.RetryAt.IsZero() || w.Due(r) {
+			if r.RetryAt.IsZero() || p.w.Due(r) {
 				return resume(doc, "what a failed attempt did is to be undone"), true
 			}
 			needs = fmt.Sprintf("what attempt %d of %s did cannot be undone: %s; it is tried again by itself", r.Attempt, r.ID, r.Effects["undo"])
 			return Work{NeedsOperator: needs}, true
-		case s.Desired.Value.Generation > r.Generation && s.Desired.Value.AskedAt() <= r.Generation && r.Kind == WorkDeploy:
-			work := resume(doc, fmt.Sprintf("generation %d asks for nothing that it waits for", s.Desired.Value.Generation))
+		case p.s.Desired.Value.Generation > r.Generation && p.s.Desired.Value.AskedAt() <= r.Generation && r.Kind == WorkDeploy:
+			work := resume(doc, fmt.Sprintf("generation %d asks for nothing that it waits for", p.s.Desired.Value.Generation))
 			work.Kind = WorkAdopt
 			return work, true
-		case s.Desired.Value.Generation > r.Generation:
-			return resume(doc, fmt.Sprintf("generation %d asks for the same again", s.Desired.Value.Generation)), true
-		case w.Due(r):
+		case p.s.Desired.Value.Generation > r.Generation:
+			return resume(doc, fmt.Sprintf("generation %d asks for the same again", p.s.Desired.Value.Generation)), true
+		case p.w.Due(r):
 			return resume(doc, fmt.Sprintf("attempt %d failed and its wait is over", r.Attempt)), true
 		}
 	}
@@ -255,51 +261,51 @@ func (s *Snapshot) wants(r Revision) bool {
 	return r.Digest == s.Intent && r.Force == s.Desired.Value.Force
 }
 
-func (s *Snapshot) planDeploy(w *World) Work {
-	d := s.Desired.Value
-	if latest := s.Revision(s.LatestAfter()); latest.Exists() && s.wants(latest.Value) {
+func (p planner) planDeploy() Work {
+	d := p.s.Desired.Value
+	if latest := p.s.Revision(p.s.LatestAfter()); latest.Exists() && p.s.wants(latest.Value) {
 		return Work{}
 	}
-	if s.failedGeneration() > 0 {
+	if p.s.failedGeneration() > 0 {
 		return Work{}
 	}
-	for _, doc := range s.Sagas {
+	for _, doc := range p.s.Sagas {
 		r := doc.Value
 		if r.Kind != WorkDeploy {
 			continue
 		}
-		rev := s.Revision(r.Subject)
-		same := rev.Exists() && s.wants(rev.Value)
+		rev := p.s.Revision(r.Subject)
+		same := rev.Exists() && p.s.wants(rev.Value)
 		if same && (r.Open() || r.State == saga.Failed && r.Generation <= d.Aborted) {
 			return Work{} // it waits, or was ended by a person
 		}
 	}
-	name := RevisionName(s.Service, s.NextRevision(w))
+	name := RevisionName(p.s.Service, p.s.NextRevision(p.w))
 	return Work{Kind: WorkDeploy, Revision: name, Reason: fmt.Sprintf("generation %d asks for what no revision is", d.Generation)}
 }
 
 // waits says that a saga of the kind, for today's generation, waits for its next
 // attempt, or that a person holds one.
-func (s *Snapshot) waits(kind string) bool {
-	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
-		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= s.Desired.Value.Generation || s.HeldAt(d.Value) != "")
+func (p planner) waits(kind string) bool {
+	return slices.ContainsFunc(p.s.Sagas, func(d Doc[saga.Record]) bool {
+		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.s.Desired.Value.Generation || p.s.HeldAt(d.Value) != "")
 	})
 }
 
-func (s *Snapshot) planTraffic(*World) Work {
-	c := s.Catalog.Value
-	if c.Latest == "" || s.trafficFailed() {
+func (p planner) planTraffic() Work {
+	c := p.s.Catalog.Value
+	if c.Latest == "" || p.trafficFailed() {
 		return Work{}
 	}
-	latest := s.LatestAfter()
-	parts, err := s.Parts(latest)
+	latest := p.s.LatestAfter()
+	parts, err := p.s.Parts(latest)
 	if err != nil {
 		return Work{NeedsOperator: err.Error()}
 	}
-	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(s.Asks(latest).HostsOf(), c.Hosts) || s.waits(WorkTraffic) {
+	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(p.s.Asks(latest).HostsOf(), c.Hosts) || p.waits(WorkTraffic) {
 		return Work{}
 	}
-	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d wants other traffic or host names", s.Desired.Value.Generation)}
+	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d wants other traffic or host names", p.s.Desired.Value.Generation)}
 }
 
 // Serving returns the revisions that the catalog refers to and that may run.
@@ -313,48 +319,48 @@ func (s *Snapshot) Serving() []Doc[Revision] {
 	return out
 }
 
-func (s *Snapshot) planScale(w *World) Work {
-	n := s.Stands().Instances
-	for _, r := range s.Serving() {
-		if gone := r.Value.OnGone(w); len(gone) > 0 && !s.waits(WorkScale) {
+func (p planner) planScale() Work {
+	n := p.s.Stands().Instances
+	for _, r := range p.s.Serving() {
+		if gone := r.Value.OnGone(p.w); len(gone) > 0 && !p.waits(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s of slot %s is gone", gone[0].Host, gone[0].ID)}
 		}
-		if drains := r.Value.OnDraining(w); len(drains) > 0 && !s.waits(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("slot %s leaves host %s: %s", drains[0].ID, drains[0].Host, w.Drains(drains[0].Host))}
+		if drains := r.Value.OnDraining(p.w); len(drains) > 0 && !p.waits(WorkScale) {
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("slot %s leaves host %s: %s", drains[0].ID, drains[0].Host, p.w.Drains(drains[0].Host))}
 		}
-		if len(r.Value.Slots) != n && !s.waits(WorkScale) {
+		if len(r.Value.Slots) != n && !p.waits(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, wanted are %d", r.Value.Name, len(r.Value.Slots), n)}
 		}
 	}
 	return Work{}
 }
 
-func (s *Snapshot) planRestart(*World) Work {
-	for _, r := range s.Serving() {
-		if r.Value.Round < s.Desired.Value.Round && !s.waits(WorkRestart) {
-			return Work{Kind: WorkRestart, Reason: fmt.Sprintf("a restart is asked for (round %d)", s.Desired.Value.Round)}
+func (p planner) planRestart() Work {
+	for _, r := range p.s.Serving() {
+		if r.Value.Round < p.s.Desired.Value.Round && !p.waits(WorkRestart) {
+			return Work{Kind: WorkRestart, Reason: fmt.Sprintf("a restart is asked for (round %d)", p.s.Desired.Value.Round)}
 		}
 	}
 	return Work{}
 }
 
 // planObserve notes a generation that is met without anything to do.
-func (s *Snapshot) planObserve(*World) Work {
-	c, d := s.Catalog.Value, s.Desired.Value
+func (p planner) planObserve() Work {
+	c, d := p.s.Catalog.Value, p.s.Desired.Value
 	if c.Latest == "" || c.ObservedGeneration >= d.Generation {
 		return Work{}
 	}
-	latest := s.Revision(c.Latest)
-	met := latest.Exists() && s.wants(latest.Value)
-	if failed := s.failedGeneration(); failed > 0 {
+	latest := p.s.Revision(c.Latest)
+	met := latest.Exists() && p.s.wants(latest.Value)
+	if failed := p.s.failedGeneration(); failed > 0 {
 		met = d.Generation > failed // later edits apply to the serving revision
 	}
-	if !met || s.anyOpen() {
+	if !met || p.anyOpen() {
 		return Work{}
 	}
 	return Work{Kind: WorkObserve, Reason: fmt.Sprintf("generation %d is met", d.Generation)}
 }
 
-func (s *Snapshot) anyOpen() bool {
-	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
+func (p planner) anyOpen() bool {
+	return slices.ContainsFunc(p.s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
 }

@@ -96,7 +96,9 @@ func (w *World) PoorHosts() map[string]string {
 			here = here || hosts[host]
 		}
 		if slices.Sort(elsewhere); n >= fewestPoor && !here && len(elsewhere) > 0 {
-			poor[host] = fmt.Sprintf("host %s is avoided where another can take what is placed: none of the %d instances there is in rotation by its verdict, while %s serves elsewhere", host, n, strings.Join(elsewhere, ", "))
+			poor[host] = fmt.Sprintf("Host %s has no healthy instances (0/%d), although its services (%s) are "+
+				"healthy elsewhere. New instances avoid it. Run `fairlead hosts drain %[1]s`.",
+				host, n, strings.Join(elsewhere, ", "))
 		}
 	}
 	return poor

@@ -115,7 +115,7 @@ func TestAHostWhoseInstancesAreAllOutWhileSiblingsElsewhereServeIsAvoidedAndThat
 		var poor []string
 		for host, why := range w.PoorHosts() {
 			poor = append(poor, host)
-			if !strings.Contains(why, "host a is avoided where another can take what is placed: none of the 2 instances there") || !strings.Contains(why, "while s, t serves elsewhere") {
+			if !strings.Contains(why, "(0/2)") || !strings.Contains(why, "(s, t)") {
 				t.Errorf("it is said: %s", why)
 			}
 		}

@@ -131,34 +131,40 @@ func (r Reach) Process(i workload.Instance) (why string, reached bool) {
 // which callers may pick by an earlier view.
 // What it says is only ever too much: acknowledgements arrive late.
 func (s *Snapshot) MayRoute(w *World) Reach {
-	reach := Reach{revisions: map[string]string{}, callers: s.callers(w)}
+	reach := Reach{revisions: map[string]string{}, callers: routeHistory{s, w}.callers()}
 	reach.add(s.Routes.Value.Plan, "")
 	if r, known := s.StandInRoutes(); known {
 		reach.add(r, "")
 	}
 	if s.Routes.Value.Withheld {
-		reach.add(s.cachedPlan(w), "")
+		reach.add(routeHistory{s, w}.cachedPlan(), "")
 	}
 	for _, g := range w.Gateways {
 		floor, unknown := g.floorOf(s.Service, w)
 		if unknown {
-			return Reach{All: true, by: g.Name, callers: s.callers(w)}
+			return Reach{All: true, by: g.Name, callers: routeHistory{s, w}.callers()}
 		}
-		for _, p := range s.heldFrom(floor) {
+		for _, p := range (routeHistory{s, w}).heldFrom(floor) {
 			reach.add(p, g.Name)
 		}
 	}
 	return reach
 }
 
+// routeHistory determines which earlier routes gateways and clients may still use.
+type routeHistory struct {
+	s *Snapshot
+	w *World
+}
+
 // callers who may pick an instance of a revision, as w sees them.
-func (s *Snapshot) callers(w *World) func(string) routing.Pickers {
-	if w.MayPick == nil {
+func (h routeHistory) callers() func(string) routing.Pickers {
+	if h.w.MayPick == nil {
 		return nil
 	}
 	return func(revision string) routing.Pickers {
 		var ids []string
-		for _, i := range w.Of[s.Service] {
+		for _, i := range h.w.Of[h.s.Service] {
 			if i.Revision == revision && i.State != workload.InstanceExited {
 				ids = append(ids, i.ID)
 			}
@@ -166,7 +172,7 @@ func (s *Snapshot) callers(w *World) func(string) routing.Pickers {
 		if len(ids) == 0 {
 			return routing.Pickers{}
 		}
-		return w.MayPick(s.Service, ids)
+		return h.w.MayPick(h.s.Service, ids)
 	}
 }
 
@@ -188,10 +194,10 @@ func (r *Reach) add(p routetable.Route, gateway string) {
 }
 
 // heldFrom gives the earlier plans that were in force at the counter or later.
-func (s *Snapshot) heldFrom(counter uint64) []routetable.Route {
+func (h routeHistory) heldFrom(counter uint64) []routetable.Route {
 	var out []routetable.Route
-	ended := s.Routes.Version // the sequence at which the next plan came
-	for _, p := range s.Routes.Value.Earlier {
+	ended := h.s.Routes.Version // the sequence at which the next plan came
+	for _, p := range h.s.Routes.Value.Earlier {
 		if ended <= counter {
 			break
 		}
@@ -207,45 +213,45 @@ func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *Worl
 	plan.Sequence = 0
 	next := Routes{Service: s.Service, Plan: plan, Saga: sagaID, Reason: reason}
 	if !s.Routes.Exists() {
-		next.Earlier = s.unreadPlans()
+		next.Earlier = routeHistory{s, w}.unreadPlans()
 		return next
 	}
 	current := PublishedPlan{Sequence: s.Routes.Version, Plan: s.Routes.Value.Plan}
 	if s.Routes.Value.Withheld {
-		current.Plan = s.cachedPlan(w)
+		current.Plan = routeHistory{s, w}.cachedPlan()
 		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
 	}
-	next.Earlier = append([]PublishedPlan{current}, s.kept(w)...)
+	next.Earlier = append([]PublishedPlan{current}, routeHistory{s, w}.kept()...)
 	return next
 }
 
 // kept are the earlier plans that some gateway may still hold.
-func (s *Snapshot) kept(w *World) []PublishedPlan {
+func (h routeHistory) kept() []PublishedPlan {
 	n := 0
-	for _, g := range w.Gateways {
-		floor, unknown := g.floorOf(s.Service, w)
+	for _, g := range h.w.Gateways {
+		floor, unknown := g.floorOf(h.s.Service, h.w)
 		if unknown {
 			floor = 0
 		}
-		n = max(n, len(s.heldFrom(floor)))
+		n = max(n, len(h.heldFrom(floor)))
 	}
-	return slices.Clone(s.Routes.Value.Earlier[:n])
+	return slices.Clone(h.s.Routes.Value.Earlier[:n])
 }
 
 // unreadPlans stands for what was published by a record that cannot be read
 // or is gone: every revision that was not retired may be in it.
-func (s *Snapshot) unreadPlans() []PublishedPlan {
+func (h routeHistory) unreadPlans() []PublishedPlan {
 	var plan routetable.Route
-	for _, r := range s.Revisions {
+	for _, r := range h.s.Revisions {
 		if r.Value.State == RevisionRetired {
 			continue
 		}
 		plan.Splits = append(plan.Splits, routetable.Split{Revision: r.Value.Name, Group: r.Value.GroupOf(), Allowed: []string{r.Value.Name}})
 	}
-	if !s.Catalog.Exists() || len(plan.Splits) == 0 || s.Catalog.Value.Latest == "" {
+	if !h.s.Catalog.Exists() || len(plan.Splits) == 0 || h.s.Catalog.Value.Latest == "" {
 		return nil
 	}
-	plan.Service = s.Service
+	plan.Service = h.s.Service
 	return []PublishedPlan{{Plan: plan}}
 }
 

@@ -14,13 +14,13 @@ import (
 
 // planRepairRoutes compares what is published with the catalog. With nothing
 // in flight the catalog wins if its revisions answer, or if nothing does.
-func (s *Snapshot) planRepairRoutes(w *World) Work {
-	want, published := s.CatalogRoutes(), s.Routes.Value.Plan
-	switch s.compareRoutes(w) {
+func (p planner) planRepairRoutes() Work {
+	want, published := p.s.CatalogRoutes(), p.s.Routes.Value.Plan
+	switch (routeCheck{p.s, p.w}).compareRoutes() {
 	case routesKept:
-		return Work{NeedsOperator: s.apart(published, want)}
+		return Work{NeedsOperator: p.apart(published, want)}
 	case routesUnknown: // both stay as they are
-		return Work{NeedsOperator: s.Catalog.Value.NeedsOperator}
+		return Work{NeedsOperator: p.s.Catalog.Value.NeedsOperator}
 	case routesDiffer:
 		return Work{Kind: WorkRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the catalog (%s)", PlanText(published), PlanText(want))}
 	}
@@ -35,25 +35,31 @@ const (
 	routesDiffer  // they differ, and the catalog wins
 )
 
-func (s *Snapshot) compareRoutes(w *World) int {
-	if !s.Catalog.Exists() {
+// routeCheck compares the published routes with the catalog and the live instances.
+type routeCheck struct {
+	s *Snapshot
+	w *World
+}
+
+func (c routeCheck) compareRoutes() int {
+	if !c.s.Catalog.Exists() {
 		return routesAgree
 	}
-	want := s.CatalogRoutes()
-	published := s.Routes.Value.Plan
-	if s.Routes.Exists() && routetable.SamePlan(published, want) {
+	want := c.s.CatalogRoutes()
+	published := c.s.Routes.Value.Plan
+	if c.s.Routes.Exists() && routetable.SamePlan(published, want) {
 		return routesAgree
 	}
-	if len(want.Splits) == 0 && (!s.Routes.Exists() || len(published.Splits) == 0) && !s.brokenRoutes() {
+	if len(want.Splits) == 0 && (!c.s.Routes.Exists() || len(published.Splits) == 0) && !c.s.brokenRoutes() {
 		return routesAgree // nothing was ever put into the catalog, and nothing is published
 	}
-	switch answers := s.answers(want, w); {
-	case !answers && s.answers(published, w) && !s.unheard(want, w):
+	switch answers := c.answers(want); {
+	case !answers && c.answers(published) && !c.unheard(want):
 		return routesKept
-	case !answers && (s.answers(published, w) || s.unheard(published, w)):
+	case !answers && (c.answers(published) || c.unheard(published)):
 		return routesUnknown
 	}
-	if s.Routes.Exists() && routetable.SamePlan(published, s.RepairedRoutes(w)) {
+	if c.s.Routes.Exists() && routetable.SamePlan(published, c.s.RepairedRoutes(c.w)) {
 		return routesAgree // held until something polls
 	}
 	return routesDiffer
@@ -75,7 +81,7 @@ func (s *Snapshot) RoutesInDoubt(w *World) bool {
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
 	}
-	c := s.compareRoutes(w)
+	c := routeCheck{s, w}.compareRoutes()
 	return c == routesUnknown || c == routesDiffer
 }
 
@@ -99,7 +105,7 @@ func (s *Snapshot) Unpolled(r routetable.Route, w *World) string {
 	for _, split := range r.Splits {
 		rev := s.Revision(split.Revision).Value
 		// What is not heard of may live, and then its callers are not to wait.
-		if !split.Hold && !s.live(split.Revision, w) && len(rev.OnCutOff(w)) == 0 && !rev.unheard(w) {
+		if !split.Hold && !rev.live(w) && len(rev.OnCutOff(w)) == 0 && !rev.unheard(w) {
 			return split.Revision
 		}
 	}
@@ -107,8 +113,8 @@ func (s *Snapshot) Unpolled(r routetable.Route, w *World) string {
 }
 
 // apart says that the catalog is not obeyed, and what a person can do.
-func (s *Snapshot) apart(published, want routetable.Route) string {
-	move := "fairlead traffic " + s.Service
+func (p planner) apart(published, want routetable.Route) string {
+	move := "fairlead traffic " + p.s.Service
 	for _, split := range published.Splits {
 		if split.Percent > 0 {
 			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
@@ -120,9 +126,9 @@ func (s *Snapshot) apart(published, want routetable.Route) string {
 
 // unheard says that a revision with a share of the route may answer for all
 // that is known: a host of it has not reported, and is not gone.
-func (s *Snapshot) unheard(r routetable.Route, w *World) bool {
+func (c routeCheck) unheard(r routetable.Route) bool {
 	return slices.ContainsFunc(r.Splits, func(split routetable.Split) bool {
-		return split.Percent > 0 && s.Revision(split.Revision).Value.unheard(w)
+		return split.Percent > 0 && c.s.Revision(split.Revision).Value.unheard(c.w)
 	})
 }
 
@@ -133,13 +139,13 @@ func (r Revision) unheard(w *World) bool {
 
 // planRefused names a gateway that does not serve what is published: it says
 // so itself, and nothing that could be published again would change it.
-func (s *Snapshot) planRefused(w *World) Work {
-	for _, g := range w.Gateways {
-		if g.State == nil || g.State.Refused[s.Service] == "" || g.Orphans(s.Service) {
+func (p planner) planRefused() Work {
+	for _, g := range p.w.Gateways {
+		if g.State == nil || g.State.Refused[p.s.Service] == "" || g.Orphans(p.s.Service) {
 			continue
 		}
 		return Work{NeedsOperator: fmt.Sprintf("gateway %s refuses the published route (%s) and serves what it held before: %s; correct what it names, and deploy again",
-			g.Name, PlanText(s.Routes.Value.Plan), g.State.Refused[s.Service])}
+			g.Name, PlanText(p.s.Routes.Value.Plan), g.State.Refused[p.s.Service])}
 	}
 	return Work{}
 }
@@ -165,11 +171,12 @@ func (s *Snapshot) UnreadRoutes() string {
 		if b.Kind != KindRoutes {
 			continue
 		}
-		stands := "what gateways and callers hold of it stands, and no view of it is published, until they are published anew"
+		stands := "Clients use cached routes and views"
 		if r, known := s.StandInRoutes(); known {
-			stands = PlanText(r) + " stands until they are published anew"
+			stands = "Routing " + PlanText(r)
 		}
-		return fmt.Sprintf("the routes of %s (version %d) cannot be read: %s; %s", s.Service, b.Version, b.Problem, stands)
+		return fmt.Sprintf("The routes of %s (version %d) cannot be read: %s. %s until they are republished.",
+			s.Service, b.Version, b.Problem, stands)
 	}
 	return ""
 }
@@ -179,21 +186,20 @@ func (s *Snapshot) brokenRoutes() bool {
 }
 
 // answers says that every revision with a share of the route has a live instance.
-func (s *Snapshot) answers(r routetable.Route, w *World) bool {
+func (c routeCheck) answers(r routetable.Route) bool {
 	any := false
 	for _, split := range r.Splits {
 		if split.Percent == 0 {
 			continue
 		}
-		if any = s.live(split.Revision, w); !any {
+		if any = c.s.Revision(split.Revision).Value.live(c.w); !any {
 			return false
 		}
 	}
 	return any
 }
 
-func (s *Snapshot) live(revision string, w *World) bool {
-	r := s.Revision(revision).Value
+func (r Revision) live(w *World) bool {
 	for _, slot := range r.Slots {
 		if slices.ContainsFunc(r.Processes(slot.ID, w), func(i workload.Instance) bool { return i.State == workload.InstanceLive }) {
 			return true
@@ -204,15 +210,15 @@ func (s *Snapshot) live(revision string, w *World) bool {
 
 // planRepairSlots finds slots that their host lost, of serving revisions and
 // of the one that is kept warm.
-func (s *Snapshot) planRepairSlots(w *World) Work {
-	for _, r := range s.Revisions {
-		if !s.Catalog.Value.KeepsRunning(r.Value.Name) || s.displaced(r.Value) {
+func (p planner) planRepairSlots() Work {
+	for _, r := range p.s.Revisions {
+		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.displaced(r.Value) {
 			continue
 		}
-		if s.startBlocked(r.Value, w) {
+		if p.s.startBlocked(r.Value, p.w) {
 			continue
 		}
-		if lost := r.Value.Lost(w); len(lost) > 0 {
+		if lost := r.Value.Lost(p.w); len(lost) > 0 {
 			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s has no instance of slot %s", lost[0].Host, lost[0].ID)}
 		}
 	}
@@ -235,15 +241,15 @@ func (r Revision) Lost(w *World) []Slot {
 // planInTurn begins what is asked for, once what nothing refers to any more is
 // stopped and history is erased, where that has fallen behind: however fast
 // someone deploys, what runs for nobody and what is kept stay bounded.
-func (s *Snapshot) planInTurn(w *World) Work {
-	work := s.planDeploy(w)
+func (p planner) planInTurn() Work {
+	work := p.planDeploy()
 	if work.Kind == WorkNone {
 		return work
 	}
-	if all := s.collectable(w, mostOverdue+1); len(all) > mostOverdue {
+	if all := p.collectable(mostOverdue + 1); len(all) > mostOverdue {
 		return all[0]
 	}
-	if trim := s.planTrim(w); trim.Kind != WorkNone {
+	if trim := p.planTrim(); trim.Kind != WorkNone {
 		return trim
 	}
 	return work
@@ -251,36 +257,36 @@ func (s *Snapshot) planInTurn(w *World) Work {
 
 // planCollect finds a revision that nothing refers to any more: by the
 // catalog for a while, by a saga, by what is asked for today, or by a gateway.
-func (s *Snapshot) planCollect(w *World) Work {
-	for _, work := range s.collectable(w, 1) {
+func (p planner) planCollect() Work {
+	for _, work := range p.collectable(1) {
 		return work
 	}
 	return Work{}
 }
 
 // collectable is what can go, at most so many.
-func (s *Snapshot) collectable(w *World, most int) (all []Work) {
+func (p planner) collectable(most int) (all []Work) {
 	var reach *Reach
-	for _, doc := range s.Revisions {
+	for _, doc := range p.s.Revisions {
 		if len(all) == most {
 			break
 		}
 		r := doc.Value
-		if s.Catalog.Value.KeepsRunning(r.Name) {
-			if !s.anyOpen() && stoppable(r.Leaving, w) {
+		if p.s.Catalog.Value.KeepsRunning(r.Name) {
+			if !p.anyOpen() && stoppable(r.Leaving, p.w) {
 				all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "slots that left it still run"})
 			}
 			continue
 		}
 		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
-		if done || s.KeptBy(r) != "" || w.Unreferenced(r.Name) < CollectAfter {
+		if done || p.s.KeptBy(r) != "" || p.w.Unreferenced(r.Name) < CollectAfter {
 			continue
 		}
-		if (r.State == RevisionRetired || s.IsFailedRelease(r.Name)) && !stoppable(r.Leaving, w) && len(r.Slots) == 0 {
+		if (r.State == RevisionRetired || p.s.IsFailedRelease(r.Name)) && !stoppable(r.Leaving, p.w) && len(r.Slots) == 0 {
 			continue // its host is away
 		}
 		if reach == nil {
-			m := s.MayRoute(w)
+			m := p.s.MayRoute(p.w)
 			reach = &m
 		}
 		if _, reached := reach.Revision(r.Name); reached {
@@ -290,7 +296,7 @@ func (s *Snapshot) collectable(w *World, most int) (all []Work) {
 		if callers.Why == "" { // the view is published, so callers expire by their own deadlines
 			limit = routing.Grace + routing.MaxExtension
 		}
-		if !callers.Nobody() && w.Unreferenced(r.Name) < limit {
+		if !callers.Nobody() && p.w.Unreferenced(r.Name) < limit {
 			continue // the service's worker does not wait for them meanwhile
 		}
 		all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "nothing has referred to it for " + CollectAfter.String()})
@@ -348,8 +354,8 @@ func (s *Snapshot) Superseding(r Revision) string {
 
 // planStrays finds processes that no record asks for: of a host that was away
 // while its slots were given up.
-func (s *Snapshot) planStrays(w *World) Work {
-	if strays := s.Strays(w); len(strays) > 0 {
+func (p planner) planStrays() Work {
+	if strays := p.s.Strays(p.w); len(strays) > 0 {
 		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("nobody asked for slot %s on host %s", strays[0].Slot, strays[0].Host)}
 	}
 	return Work{}
@@ -364,7 +370,7 @@ func (s *Snapshot) Strays(w *World) []workload.Instance {
 	var out []workload.Instance
 	var reach *Reach
 	for _, i := range w.Of[s.Service] {
-		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || s.asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < s.strayDelay(i, w) {
+		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || (strayFinder{s, w}).asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < (strayFinder{s, w}).strayDelay(i) {
 			continue
 		}
 		if reach == nil {
@@ -384,8 +390,14 @@ func (s *Snapshot) Strays(w *World) []workload.Instance {
 // StrayKey tells the lives of a slot's name apart.
 func StrayKey(slot, minted string) string { return slot + " " + minted }
 
-func (s *Snapshot) asksFor(i workload.Instance) bool {
-	r := s.Revision(i.Revision).Value
+// strayFinder identifies running instances that the service's records do not account for.
+type strayFinder struct {
+	s *Snapshot
+	w *World
+}
+
+func (f strayFinder) asksFor(i workload.Instance) bool {
+	r := f.s.Revision(i.Revision).Value
 	if !r.Owns(i) {
 		return false
 	}
@@ -394,8 +406,8 @@ func (s *Snapshot) asksFor(i workload.Instance) bool {
 }
 
 // planClaims finds host names that are claimed and lead here no more.
-func (s *Snapshot) planClaims(*World) Work {
-	if len(s.FreeClaims()) == 0 {
+func (p planner) planClaims() Work {
+	if len(p.s.FreeClaims()) == 0 {
 		return Work{}
 	}
 	return Work{Kind: WorkClaims, Reason: "host names that lead here no more are set free"}

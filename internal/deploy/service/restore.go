@@ -11,16 +11,16 @@ import (
 // Unrecorded returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
 func (s *Snapshot) Unrecorded(w *World) []workload.Instance {
-	return slices.DeleteFunc(s.unroutedInstances(w), func(i workload.Instance) bool {
+	return slices.DeleteFunc(strayFinder{s, w}.unroutedInstances(), func(i workload.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
 }
 
 // unroutedInstances returns the running instances outside the slots that the stored routes lead to.
-func (s *Snapshot) unroutedInstances(w *World) (out []workload.Instance) {
-	for _, i := range w.Of[s.Service] {
-		routed := Names(s.Routes.Value.Plan, i.Revision) && s.asksFor(i)
-		if !routed && i.State != workload.InstanceExited && !w.IsRetired(i.Host) {
+func (f strayFinder) unroutedInstances() (out []workload.Instance) {
+	for _, i := range f.w.Of[f.s.Service] {
+		routed := Names(f.s.Routes.Value.Plan, i.Revision) && f.asksFor(i)
+		if !routed && i.State != workload.InstanceExited && !f.w.IsRetired(i.Host) {
 			out = append(out, i)
 		}
 	}
@@ -57,7 +57,7 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 			return true // any of these hosts may run an instance that the backup does not record
 		}
 		// An exclusive revision cannot become ready until the running one has stopped.
-		if !p.HostsReported || !rev.Exclusive() && len(s.unroutedInstances(w)) > 0 {
+		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s, w}).unroutedInstances()) > 0 {
 			return true
 		}
 	}
@@ -66,9 +66,9 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 
 // cachedPlan approximates the lost route that gateways use while the stored one is withheld: it
 // may lead to any running revision. It only delays stops and is never published.
-func (s *Snapshot) cachedPlan(w *World) routetable.Route {
-	plan := routetable.Route{Service: s.Service}
-	for _, i := range w.Of[s.Service] {
+func (h routeHistory) cachedPlan() routetable.Route {
+	plan := routetable.Route{Service: h.s.Service}
+	for _, i := range h.w.Of[h.s.Service] {
 		if !Names(plan, i.Revision) {
 			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}

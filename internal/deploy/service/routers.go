@@ -21,7 +21,7 @@ func (s *Snapshot) Routers(w *World, h routing.Holding) []routing.Router {
 	}
 	out := make([]routing.Router, 0, len(w.Gateways)+len(h.Rows))
 	for _, g := range w.Gateways {
-		r := s.gateway(g, w)
+		r := routeHistory{s, w}.gateway(g)
 		r.View, r.Away = views[g.Name].Version, views[g.Name].Away
 		out = append(out, r)
 	}
@@ -44,21 +44,21 @@ func (s *Snapshot) Standing(w *World, h routing.Holding) routing.Standing {
 	}
 }
 
-func (s *Snapshot) gateway(g KnownGateway, w *World) routing.Router {
-	r := routing.Router{Role: roleGateway, Name: g.Name, Stands: g.stands(s)}
+func (h routeHistory) gateway(g KnownGateway) routing.Router {
+	r := routing.Router{Role: roleGateway, Name: g.Name, Stands: g.stands(h.s)}
 	r.Serves, r.Keeps = g.holds()
 	if g.State != nil {
 		r.Connected, r.Silent = g.State.Connected, g.State.Silent
 	}
-	floor, unknown := g.floorOf(s.Service, w)
+	floor, unknown := g.floorOf(h.s.Service, h.w)
 	if unknown {
 		r.MayRoute, r.Until = []string{"anything"}, "it serves and keeps a table of this store, or is retired"
 		return r
 	}
-	for _, p := range s.heldFrom(floor) {
+	for _, p := range h.heldFrom(floor) {
 		for _, split := range p.Splits {
 			for _, rev := range append([]string{split.Revision}, split.Allowed...) {
-				if !split.Hold && !Names(s.Routes.Value.Plan, rev) && !slices.Contains(r.MayRoute, rev) {
+				if !split.Hold && !Names(h.s.Routes.Value.Plan, rev) && !slices.Contains(r.MayRoute, rev) {
 					r.MayRoute = append(r.MayRoute, rev)
 				}
 			}
@@ -66,7 +66,7 @@ func (s *Snapshot) gateway(g KnownGateway, w *World) routing.Router {
 	}
 	if len(r.MayRoute) > 0 {
 		slices.Sort(r.MayRoute)
-		r.Until = fmt.Sprintf("it acknowledges table %d or later, served and on its disk, or is retired", s.Routes.Version)
+		r.Until = fmt.Sprintf("it acknowledges table %d or later, served and on its disk, or is retired", h.s.Routes.Version)
 	}
 	return r
 }

@@ -14,11 +14,11 @@ type Excess struct {
 	Events    []Doc[string]
 }
 
-func (s *Snapshot) planTrim(*World) Work {
-	if len(s.Revisions) <= KeptRevisions && len(s.Sagas) <= KeptSagas+1 && len(s.Events) <= KeptEvents {
+func (p planner) planTrim() Work {
+	if len(p.s.Revisions) <= KeptRevisions && len(p.s.Sagas) <= KeptSagas+1 && len(p.s.Events) <= KeptEvents {
 		return Work{} // as ever, and cheaply
 	}
-	e := s.Excess()
+	e := p.s.Excess()
 	if len(e.Revisions) <= slackOfHistory && len(e.Sagas) <= slackOfHistory && len(e.Events) <= slackOfEvents {
 		return Work{}
 	}

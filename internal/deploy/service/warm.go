@@ -7,25 +7,25 @@ import (
 )
 
 // planCool ends the window of the warm revision, by the leader's clock.
-func (s *Snapshot) planCool(w *World) Work {
-	c := s.Catalog.Value
-	if c.Warm == "" || !w.Cooled(c.Warm) {
+func (p planner) planCool() Work {
+	c := p.s.Catalog.Value
+	if c.Warm == "" || !p.w.Cooled(c.Warm) {
 		return Work{}
 	}
 	return Work{Kind: WorkCool, Revision: c.Warm, Reason: "the window for going back to " + c.Warm + " has passed"}
 }
 
 // planRewarm keeps what a rollback needs for as long as the window lasts.
-func (s *Snapshot) planRewarm(w *World) Work {
-	r := s.warm()
-	gone := r.OnGone(w)
+func (p planner) planRewarm() Work {
+	r := p.s.warm()
+	gone := r.OnGone(p.w)
 	if len(gone) == 0 {
-		gone = s.unrouted(r, r.OnDraining(w), w)
+		gone = p.s.unrouted(r, r.OnDraining(p.w), p.w)
 	}
-	if len(gone) == 0 || s.anyOpen() {
+	if len(gone) == 0 || p.anyOpen() {
 		return Work{}
 	}
-	why := cmp.Or(w.Drains(gone[0].Host), "it is gone")
+	why := cmp.Or(p.w.Drains(gone[0].Host), "it is gone")
 	return Work{Kind: WorkRewarm, Revision: r.Name, Reason: fmt.Sprintf("slot %s, which is kept warm, leaves host %s: %s", gone[0].ID, gone[0].Host, why)}
 }
 
