@@ -164,7 +164,6 @@ func (c *clocks) see(s *service.Snapshot) {
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
 			delete(c.unreferenced, strayPrefix+service.StrayKey(slot.ID, r.Value.Minted))
-			delete(c.unreferenced, strayPrefix+service.StrayKey(slot.ID, ""))
 		}
 		if s.Catalog.Value.Warm != r.Value.Name {
 			delete(c.unreferenced, warmPrefix+r.Value.Name)

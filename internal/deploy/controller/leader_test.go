@@ -9,7 +9,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -148,7 +147,7 @@ func TestALeaderThatSleptAndWasSucceededIsNotObeyed(t *testing.T) {
 		}
 		for _, slot := range []string{"hello-00001.0", "hello-00002.0"} {
 			for _, h := range []string{"a", "b"} {
-				if err := r.hosts.Stop(r.t.Context(), e, h, service.Stop{Slot: slot}); err == nil && r.runsOn(h, slot) {
+				if err := r.hosts.Stop(r.t.Context(), e, h, r.stopCommand(slot)); err == nil && r.runsOn(h, slot) {
 					t.Errorf("host %s obeyed the sleeper's stop of %s", h, slot)
 				}
 			}

@@ -439,3 +439,8 @@ func (c *running) hasAlert(reason alert.Reason, details ...string) bool {
 		return a.Reason == reason
 	})
 }
+
+func (r *rig) stopCommand(slot string) service.Stop {
+	revision, _, _ := strings.Cut(slot, ".")
+	return service.Stop{Slot: slot, Minted: r.revision(revision).Minted}
+}

@@ -345,7 +345,7 @@ func contains(s, part string) bool { return strings.Contains(s, part) }
 // loseSlot has a host forget a slot, behind the controller's back.
 func (r *rig) loseSlot(e view.Epoch, host, slot string) {
 	r.t.Helper()
-	if err := r.hosts.Stop(r.t.Context(), e, host, service.Stop{Slot: slot}); err != nil {
+	if err := r.hosts.Stop(r.t.Context(), e, host, r.stopCommand(slot)); err != nil {
 		r.t.Fatal(err)
 	}
 	r.within(time.Minute, slot+" is gone", func() bool { return !r.runsOn(host, slot) })
