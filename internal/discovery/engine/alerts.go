@@ -98,7 +98,7 @@ func (t *term) checkAlerts() {
 		group := eligibility.Charged{Revision: c.Revision, Caller: c.Caller}
 		clients[c.Service] = append(clients[c.Service], group.Name())
 	}
-	for name := range t.known {
+	for name := range t.services {
 		if h, ok := held[name]; ok {
 			t.alerts.raise(name, newAlert(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer listed by {scopes}. They stay registered "+
@@ -122,7 +122,7 @@ func (t *term) propagation() {
 	missed := t.p.cfg.Acks.Missed()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for name := range t.known {
+	for name := range t.services {
 		if cause := missed[name]; cause != "" {
 			t.alerts.raise(name, newAlert(ReasonSlowPropagation,
 				"Clients are slow to acknowledge removed instances: {cause}.", "cause", cause))
@@ -159,10 +159,10 @@ func (p *Plane) Alerts() (out []alert.Alert) {
 				"duration", d.Round(time.Second), "error", err, "transitions", t.records.Stored(),
 				"pending", t.archiver.Evidence.Pending(), "dropped", t.archiver.Evidence.Dropped()))
 		}
-		if cause, sheds := t.tempo.Sheds(); sheds {
+		if cause, sheds := t.publisher.tempo.Sheds(); sheds {
 			out = append(out, newAlert(ReasonViewUpdatesDelayed,
 				"Additions and planned removals are delayed by up to {delay}: {cause}.",
-				"delay", t.tempo.Window(), "cause", cause))
+				"delay", t.publisher.tempo.Window(), "cause", cause))
 		}
 	})
 	return out
@@ -188,7 +188,7 @@ func (t *term) proberAlerts() (out []alert.Alert) {
 	}
 	if len(names) > 0 {
 		unknown := 0
-		for name := range t.known {
+		for name := range t.services {
 			unknown += t.eval.Counts(name)[view.Unknown]
 		}
 		out = append(out, newAlert(ReasonAllProbersUnreachable,

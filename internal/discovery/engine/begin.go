@@ -1,9 +1,11 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,13 +14,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
-	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -34,54 +33,42 @@ const (
 	rebuildFrom = 1800
 )
 
-// term is what is held while this control leads.
+// term connects the components of discovery for one leadership term, and runs their tick loop.
 type term struct {
 	p        *Plane
 	lead     Lead
 	log      *slog.Logger
 	ingest   *evidence.Ingest
-	archiver *history.Archiver
-	flush    chan struct{} // signals a full evidence segment
 	records  *history.Writer
-	hurried  chan struct{} // holds one: something is urgent
+	archiver *history.Archiver
+	handles  handles
+	tasks    sync.WaitGroup
+	flush    chan struct{} // signals a full evidence segment
+	hurried  chan struct{} // signals a change that must not wait for the tick
 
-	mu         sync.Mutex
-	reg        *registry.Registry
-	inventory  *inventory.Inventory
-	tasks      sync.WaitGroup
-	eval       *evaluate.Evaluator
-	first      int64                           // the term's first tick
-	contracts  map[string]eligibility.Contract // :: service → declared contract
-	governed   map[string]policy.Policy        // :: service → declared policy
-	trips      map[string][]trip               // :: service → trips of its guard
-	tripDocs   map[string]string               // :: service → its trips as they are, or are to be, on disk
-	reserved   uint32                          // the first handle that the store does not know to be taken
-	known      map[string]bool                 // :: service → the evaluator has its route
-	alerts     *alertSet
-	fares      map[string]*fares           // :: service → how its requests fare; none that are quiet
-	unroutedAs map[string][]string         // :: service without a deployment → revisions in its view
-	readAt     uint64                      // sequence at which contracts were read
-	routesAt   uint64                      // sequence at which routes were read
-	followed   uint64                      // routesAt as who waits for it was told
-	routed     map[string]routetable.Route // :: service → its route, as the evaluator has it
-	turning    map[string]bool             // :: service → its view does not follow yet what its route, or a stop by plan, makes of it
-	sealed     uint64
-	rest       slo.Rest // what waits to be published
-	tempo      slo.Pace
-	began      time.Time
-	took       time.Duration // of the last second, for its work
-	probes     *scheduler.Scheduler
-	detection  detection
-	sealedAt   time.Time // of the last tick, for people
+	// One lock guards the remaining components, so that a tick is atomic.
+	mu        sync.Mutex
+	reg       *registry.Registry
+	inventory *inventory.Inventory
+	probes    *scheduler.Scheduler
+	eval      *evaluate.Evaluator
+	publisher *viewPublisher
+	guards    *guardTracker
+	alerts    *alertSet
+	settings  settings
+	services  serviceMap
+	detection detection
+	sealed    uint64    // ticks in this term
+	sealedAt  time.Time // of the last tick
 }
 
 // begin rebuilds from the recorded transitions and the kept ticks. Nil: ctx
 // ended before the store answered.
 func (p *Plane) begin(ctx context.Context, l Lead) *term {
+	began := time.Now()
 	t := &term{
-		routed: map[string]routetable.Route{}, turning: map[string]bool{}, p: p, lead: l, log: p.log, began: time.Now(), flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1),
-		contracts: map[string]eligibility.Contract{}, governed: map[string]policy.Policy{}, trips: map[string][]trip{}, tripDocs: map[string]string{},
-		known: map[string]bool{}, fares: map[string]*fares{}, unroutedAs: map[string][]string{},
+		p: p, lead: l, log: p.log, services: serviceMap{},
+		flush: make(chan struct{}, 1), hurried: make(chan struct{}, 1),
 	}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: p.cfg.Now, log: p.log, event: t.event}
 	t.detection.begin(p.detected)
@@ -90,12 +77,20 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 	for {
 		had, ok := t.load(ctx)
 		if ok && t.rebuild(ctx, had) {
+			t.publisher = &viewPublisher{
+				mu: &t.mu, views: p.cfg.Views, eval: t.eval, services: t.services, log: t.log, began: began,
+				shed: p.cfg.Acks.Shed, deferred: t.deferFirstView,
+				onPublish: func(name string, v evaluate.Published) {
+					t.detection.published(name, v.Changed, time.Now())
+					t.alerts.checkView(name, v.Lost, t.guards.update(name), t.eval)
+				},
+			}
 			t.inventory.Start(ctx, &t.tasks)
 			t.mu.Lock()
 			t.routes()
 			t.mu.Unlock()
 			p.cfg.Views.Begin(t.eval.Epoch)
-			t.publish(true)
+			t.publisher.publish(true)
 			return t
 		}
 		retry.Sleep(ctx, time.Second)
@@ -126,14 +121,19 @@ func (t *term) load(ctx context.Context) (h had, ok bool) {
 	}
 	h = had{trips: docs[KindGuard], probers: docs[scheduler.KindProber], handles: map[string]uint32{}}
 	h.recorded, h.rows = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
-	return h, t.readContracts(ctx)
+	return h, t.readSettings(ctx)
 }
 
 // rebuild makes evaluator and registry as they were. False says that the store
 // did not answer.
 func (t *term) rebuild(ctx context.Context, h had) bool {
-	top, ok := t.reserve(ctx)
-	if !ok {
+	err := t.handles.load(ctx, t.p.cfg.Store, t.log)
+	top := max(t.handles.Next, 1)
+	if err == nil {
+		err = t.handles.reserve(ctx, t.lead, top)
+	}
+	if err != nil {
+		t.log.Warn("cannot reserve instance handles", "error", err)
 		return false
 	}
 	sources := t.p.cfg.Sources(t.lead)
@@ -142,24 +142,25 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 	for _, n := range kept.Names {
 		h.handles[n.ID] = n.Handle
 	}
-	seen := top
 	for _, handle := range h.handles {
-		seen = max(seen, handle+1)
+		top = max(top, handle+1)
 	}
-	if seen > top {
-		if top = seen; t.commitHandles(ctx, top+handleBlock) != nil {
-			return false
-		}
+	if t.handles.reserve(ctx, t.lead, top) != nil {
+		return false
 	}
 	t.reg = registry.New(top - 1)
 	e := t.lead.Epoch()
 	from = max(from, last-rebuildFrom)
 	t.eval = evaluate.New(view.Version{Region: t.p.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
-	t.first = last + 1
 	t.ingest = evidence.New(last, scheduler.WatchTicks)
 	t.probes = t.newScheduler(h.probers)
 	t.eval.Prober = t.probes.ProberName
 	t.inventory = t.newInventory(sources, h.handles)
+	t.settings.outcomesOnly, t.settings.canProbe = t.inventory.OutcomesOnly, t.probes.Available
+	t.guards = &guardTracker{
+		eval: t.eval, policy: t.settings.policy, records: t.records, now: t.p.cfg.Now, log: t.log,
+		services: map[string]serviceTrips{},
+	}
 	for _, row := range rows {
 		t.contract(row.Service)
 		row = t.inventory.Restore(row, last)
@@ -167,11 +168,11 @@ func (t *term) rebuild(ctx context.Context, h had) bool {
 		t.records.Stage(row)
 	}
 	evaluate.Rebuild(t.eval, rows, states, kept.Ticks)
-	t.restoreTrips(h.trips)
+	t.guards.restore(h.trips)
 	if at := t.eval.Now(); at < last { // the tail was lost: time went on without evidence
 		t.eval.Fold(evidence.Tick{Number: last})
 	}
-	for name := range t.known { // what was due in ticks that are lost is due now
+	for name := range t.services { // what was due in ticks that are lost is due now
 		t.contract(name)
 	}
 	t.log.Info("discovery is rebuilt", "instances", len(rows), "ticks", len(kept.Ticks), "tick", last)
@@ -209,7 +210,8 @@ func (t *term) standing(h had, sources []source.Source) (rows []registry.Instanc
 			from = min(from, x.Tick)
 		}
 	}
-	return sorted(rows), states, min(from, last), last
+	slices.SortFunc(rows, func(a, b registry.Instance) int { return cmp.Compare(a.Handle, b.Handle) })
+	return rows, states, min(from, last), last
 }
 
 // kept reads the ticks after from. Ticks are numbered on from the last one

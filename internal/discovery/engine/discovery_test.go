@@ -122,8 +122,8 @@ func TestWithItsEvidenceLostTheRecordedVerdictsStand(t *testing.T) {
 		if n := len(r.bucket.names()); n != 0 {
 			t.Errorf("%d segments were written to a bucket out of reach", n)
 		}
-		if last := r.history()[0].Tick; second.current().first <= last {
-			t.Errorf("ticks went back from %d to %d", last, second.current().first)
+		if last := r.history()[0].Tick; second.firstTick() <= last {
+			t.Errorf("ticks went back from %d to %d", last, second.firstTick())
 		}
 	})
 }
@@ -252,4 +252,9 @@ func TestASlowStoreDelaysNoViewAndTheRecordSaysSo(t *testing.T) {
 			t.Errorf("the history is %+v", h)
 		}
 	})
+}
+
+func (l *leading) firstTick() (n int64) {
+	l.peek(func(t *term) { n = t.eval.Now() - int64(t.sealed) + 1 })
+	return n
 }

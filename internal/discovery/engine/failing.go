@@ -31,17 +31,14 @@ func (t *term) failing(tick evidence.Tick) {
 		if !known {
 			continue
 		}
-		f := t.fares[name]
-		if f == nil {
-			f = &fares{}
-			t.fares[name] = f
-		}
+		f := &t.services.get(name).errors
 		for _, o := range row.Outcomes {
 			f.results += float64(o.OK) + float64(o.Failed)
 			f.failed += float64(o.Failed)
 		}
 	}
-	for name, f := range t.fares {
+	for name, s := range t.services {
+		f := &s.errors
 		if f.turn() {
 			t.alerts.raise(name, newAlert(ReasonHighErrorRate,
 				"{percent}% of requests are failing, evenly across instances. Check the latest "+
@@ -50,7 +47,7 @@ func (t *term) failing(tick evidence.Tick) {
 			t.alerts.resolve(name, ReasonHighErrorRate)
 		}
 		if f.results < 1 && !f.alarmed {
-			delete(t.fares, name)
+			*f = fares{}
 		}
 	}
 }

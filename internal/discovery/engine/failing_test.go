@@ -95,8 +95,8 @@ func TestAServiceThatIsGoneIsForgottenAndHasNoAlarm(t *testing.T) {
 		time.Sleep((inventory.LingerTicks + 2*sweepEvery) * time.Second)
 		synctest.Wait()
 		l.peek(func(x *term) {
-			if len(x.known)+len(x.fares)+len(x.alerts.active) > 0 {
-				t.Errorf("%v is known, of which %v and %v are left", x.known, x.fares, x.alerts.active)
+			if len(x.services)+len(x.alerts.active) > 0 {
+				t.Errorf("%v is known, of which %v are left", x.services, x.alerts.active)
 			}
 		})
 	})

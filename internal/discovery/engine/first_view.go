@@ -12,10 +12,10 @@ func (t *term) deferFirstView(name string) bool {
 	if t.eval.View(name) != nil {
 		return false
 	}
-	if _, routed := t.routed[name]; !routed {
+	if !t.services.get(name).routed {
 		return t.lead.Knows(name) // the controller has no route yet, or withholds it
 	}
-	if time.Since(t.began) >= confirmTimeout {
+	if time.Since(t.publisher.began) >= confirmTimeout {
 		return false
 	}
 	if t.lead.Evicted(name) && len(t.reg.Of(name)) == 0 {

@@ -5,13 +5,16 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -51,12 +54,27 @@ type tripDoc struct {
 	Trips []trip `json:"trips"`
 }
 
-// guardStates are a service's tripped guards.
-func (t *term) guardStates(name string) (out []GuardState) {
-	mode := cmp.Or(t.policy(name).Guard.Mode, assemble.ServeAll)
-	for _, g := range t.eval.Guarded(name) {
+// guardTracker records when fraction guards tripped and what operators decided about them.
+type guardTracker struct {
+	eval     *evaluate.Evaluator
+	policy   func(service string) policy.Policy
+	records  *history.Writer
+	now      func() time.Time
+	log      *slog.Logger
+	services map[string]serviceTrips // only those with a tripped guard
+}
+
+type serviceTrips struct {
+	trips  []trip
+	stored string // the document last queued for the store, or empty
+}
+
+// states are a service's tripped guards.
+func (gt *guardTracker) states(name string) (out []GuardState) {
+	mode := cmp.Or(gt.policy(name).Guard.Mode, assemble.ServeAll)
+	for _, g := range gt.eval.Guarded(name) {
 		s := GuardState{Guarded: g, Mode: mode}
-		for _, x := range t.trips[name] {
+		for _, x := range gt.services[name].trips {
 			here := x.Group == g.Group && x.Zone == g.Zone
 			if here && x.pending {
 				s.Decision = x.Decision
@@ -73,72 +91,91 @@ func (t *term) guardStates(name string) (out []GuardState) {
 	return out
 }
 
-// followTrips keeps since when each guard of a service has tripped, and records
+// update keeps since when each guard of a service has tripped, and records
 // it where a person decides.
-func (t *term) followTrips(name string) []GuardState {
-	was := t.trips[name]
-	states := t.guardStates(name)
+func (gt *guardTracker) update(name string) []GuardState {
+	was := gt.services[name].trips
+	states := gt.states(name)
 	if len(was) == 0 && len(states) == 0 {
 		return nil
 	}
 	var trips []trip
 	for i, s := range states {
 		if s.Since.IsZero() {
-			states[i].Since = t.p.cfg.Now().UTC()
+			states[i].Since = gt.now().UTC()
 		}
 		s = states[i]
 		pending := slices.ContainsFunc(was, func(x trip) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
 		trips = append(trips, trip{Group: s.Group, Zone: s.Zone, Since: s.Since, Kept: s.Kept, Decision: s.Decision, By: s.By, Covers: s.Covers, pending: pending})
 	}
-	t.trips[name] = trips
-	if len(trips) == 0 {
-		delete(t.trips, name)
-	}
-	t.recordTrips(name, trips)
+	gt.set(name, trips)
 	return states
 }
 
-// recordTrips has them written, if they are not on disk as they are.
-func (t *term) recordTrips(name string, trips []trip) {
+// set replaces the trips of a service, and stores them if they await an operator.
+func (gt *guardTracker) set(name string, trips []trip) {
 	key := store.Key{Kind: KindGuard, Name: name}
-	if len(trips) == 0 || t.policy(name).Guard.Mode != assemble.HoldForPerson {
-		if t.tripDocs[name] != "" {
-			delete(t.tripDocs, name)
-			t.records.Post(erase(key))
-		}
-		return
+	stored := ""
+	if len(trips) > 0 && gt.policy(name).Guard.Mode == assemble.HoldForPerson {
+		stored = string(encode(tripDoc{trips}))
 	}
-	if doc := string(encode(tripDoc{trips})); doc != t.tripDocs[name] {
-		t.tripDocs[name] = doc
-		t.records.Post(store.Write{Key: key, Any: true, Body: []byte(doc)})
+	switch stored {
+	case gt.services[name].stored:
+	case "":
+		gt.records.Post(erase(key))
+	default:
+		gt.records.Post(store.Write{Key: key, Any: true, Body: []byte(stored)})
+	}
+	if gt.services[name] = (serviceTrips{trips, stored}); len(trips) == 0 {
+		delete(gt.services, name)
 	}
 }
 
-// restoreTrips has the guards of services remember what an earlier leader
+// restore has the guards of services remember what an earlier leader
 // recorded.
-func (t *term) restoreTrips(docs []store.Document) {
+func (gt *guardTracker) restore(docs []store.Document) {
 	for _, d := range docs {
 		var x tripDoc
 		if err := json.Unmarshal(d.Body, &x); err != nil {
-			t.log.Warn("trips of a guard cannot be read: nobody is withdrawn for that", "record", d.Key, "error", err)
+			gt.log.Warn("trips of a guard cannot be read: nobody is withdrawn for that", "record", d.Key, "error", err)
 			continue
 		}
-		t.trips[d.Name], t.tripDocs[d.Name] = x.Trips, string(d.Body)
+		gt.services[d.Name] = serviceTrips{x.Trips, string(d.Body)}
 		for _, p := range x.Trips {
-			t.eval.Restore(d.Name, assemble.Guarded{ZoneMark: view.ZoneMark{Group: p.Group, Zone: p.Zone}, Kept: p.Kept, Decision: p.Decision, Covers: p.Covers})
+			gt.eval.Restore(d.Name, assemble.Guarded{ZoneMark: view.ZoneMark{Group: p.Group, Zone: p.Zone}, Kept: p.Kept, Decision: p.Decision, Covers: p.Covers})
 		}
 	}
 }
 
-// Guards of a service that have tripped.
-func (p *Plane) Guards(name string) []GuardState {
-	t := p.current()
-	if t == nil {
-		return nil
+// recordDecision has it written, with the history of the service.
+func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []GuardState, err error) {
+	if mode := gt.policy(name).Guard.Mode; mode != assemble.HoldForPerson {
+		return nil, errcode.New(errcode.Invalid, "a policy with guard.mode hold has a person decide: fairlead policy set "+name+" -f FILE", "nothing waits for a person: the guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.guardStates(name)
+	var trips []trip
+	var changes []string
+	for _, x := range gt.services[name].trips {
+		s := GuardState{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: x.Group, Zone: x.Zone}}}
+		if d.about(s) {
+			changes = append(changes, fmt.Sprintf("%s in %s %s → %s", x.Group, cmp.Or(x.Zone, "its small zones"), cmp.Or(x.Decision, "undecided"), d.Decision))
+			x.Decision, x.By, x.Covers, x.pending = d.Decision, d.By, nil, true
+			decided = append(decided, s)
+		}
+		trips = append(trips, x)
+	}
+	if len(decided) == 0 {
+		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` shows what waits", "no guard of service %s has tripped there", name)
+	}
+	gt.set(name, trips)
+	change := history.Policy{Service: name, At: gt.now().UTC(), By: d.By, What: "guard", Changes: changes}
+	gt.records.Post(store.Write{Key: store.Key{Kind: history.KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
+	return decided, nil
+}
+
+// Guards of a service that have tripped.
+func (p *Plane) Guards(name string) (out []GuardState) {
+	p.locked(func(t *term) { out = t.guards.states(name) })
+	return out
 }
 
 // decideWait is how long a decision waits to be on disk.
@@ -152,7 +189,9 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 	if t == nil {
 		return nil, errcode.New(errcode.Unavailable, "ask again in a few seconds", "nothing is decided yet: this control has only just begun to observe")
 	}
-	decided, err := t.recordDecision(name, d)
+	t.mu.Lock()
+	decided, err := t.guards.recordDecision(name, d)
+	t.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
@@ -170,12 +209,12 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 	for _, s := range decided {
 		t.eval.Decide(name, s.Group, s.Zone, d.Decision)
 	}
-	for i := range t.trips[name] {
-		t.trips[name][i].pending = false
+	for i := range t.guards.services[name].trips {
+		t.guards.services[name].trips[i].pending = false
 	}
 	t.hurry()
 	var out []GuardState
-	for _, s := range t.guardStates(name) {
+	for _, s := range t.guards.states(name) {
 		if d.about(s) {
 			out = append(out, s)
 		}
@@ -185,32 +224,4 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 
 func (d GuardDecision) about(s GuardState) bool {
 	return (d.Group == "" || d.Group == s.Group) && (d.Zone == "" || d.Zone == s.Zone)
-}
-
-// recordDecision has it written, with the history of the service.
-func (t *term) recordDecision(name string, d GuardDecision) (decided []GuardState, err error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if mode := t.policy(name).Guard.Mode; mode != assemble.HoldForPerson {
-		return nil, errcode.New(errcode.Invalid, "a policy with guard.mode hold has a person decide: fairlead policy set "+name+" -f FILE", "nothing waits for a person: the guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
-	}
-	var trips []trip
-	var changes []string
-	for _, x := range t.trips[name] {
-		s := GuardState{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: x.Group, Zone: x.Zone}}}
-		if d.about(s) {
-			changes = append(changes, fmt.Sprintf("%s in %s %s → %s", x.Group, cmp.Or(x.Zone, "its small zones"), cmp.Or(x.Decision, "undecided"), d.Decision))
-			x.Decision, x.By, x.Covers, x.pending = d.Decision, d.By, nil, true
-			decided = append(decided, s)
-		}
-		trips = append(trips, x)
-	}
-	if len(decided) == 0 {
-		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` shows what waits", "no guard of service %s has tripped there", name)
-	}
-	t.trips[name] = trips
-	t.recordTrips(name, trips)
-	change := history.Policy{Service: name, At: t.p.cfg.Now().UTC(), By: d.By, What: "guard", Changes: changes}
-	t.records.Post(store.Write{Key: store.Key{Kind: history.KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
-	return decided, nil
 }

@@ -34,8 +34,8 @@ func (t *term) newArchiver() *history.Archiver {
 func (t *term) orphans(names []string) map[string][]store.Write {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	names = slices.AppendSeq(names, maps.Keys(t.contracts))
-	names = slices.AppendSeq(names, maps.Keys(t.governed))
+	names = slices.AppendSeq(names, maps.Keys(t.settings.contracts))
+	names = slices.AppendSeq(names, maps.Keys(t.settings.policies))
 	out := map[string][]store.Write{}
 	for _, name := range names {
 		if !t.lead.Knows(name) && len(t.reg.Of(name)) == 0 {

@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"slices"
-
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
@@ -15,8 +13,8 @@ import (
 func (t *term) newInventory(sources []source.Source, handles map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
 		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
-		Deployments: t.lead, Log: t.log, Contract: t.inForce, Wake: t.hurry,
-		Route:    func(name string) routetable.Route { return t.routed[name] },
+		Deployments: t.lead, Log: t.log, Contract: t.settings.effective, Wake: t.hurry,
+		Route:    func(name string) routetable.Route { return t.services.get(name).route },
 		Persist:  t.records.Persist,
 		OnChange: t.enter, OnRemove: t.remove, OnUnready: t.detection.sample,
 	}, handles)
@@ -24,7 +22,7 @@ func (t *term) newInventory(sources []source.Source, handles map[string]uint32) 
 
 // enter passes a new or changed instance to the other components.
 func (t *term) enter(x registry.Instance) {
-	if !t.known[x.Service] {
+	if t.services[x.Service] == nil {
 		t.contract(x.Service)
 	}
 	t.eval.Enter(x, nil)
@@ -39,13 +37,6 @@ func (t *term) remove(x registry.Instance) {
 	t.probes.Remove(x.ID)
 }
 
-func (t *term) knowAll(name string) {
-	for _, x := range t.reg.Of(name) {
-		t.know(x)
-		t.inventory.Invalidate(x) // self-reports depend on the contract
-	}
-}
-
 // takeEnded evaluates the instances that have exited since the last tick.
 func (t *term) takeEnded() (out []history.Record) {
 	at := t.p.cfg.Now().UTC()
@@ -58,17 +49,6 @@ func (t *term) takeEnded() (out []history.Record) {
 		}
 	}
 	return out
-}
-
-// unrouted gives each service without a deployment a route to all its revisions.
-func (t *term) unrouted() {
-	for name, revisions := range t.inventory.Undeployed() {
-		if !slices.Equal(t.unroutedAs[name], revisions) {
-			t.unroutedAs[name] = revisions
-			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}
-			t.eval.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{split}})
-		}
-	}
 }
 
 // Runtime compares the sources with the registry. It returns false if this server is not the leader.
@@ -90,12 +70,12 @@ func (p *Plane) compareSources(useCache bool) ([]inventory.SourceState, []invent
 
 // know has a row known by those who look, and by those who take looks in.
 func (t *term) know(x registry.Instance) {
-	t.probes.Track(x, t.inForce(x.Service))
+	t.probes.Track(x, t.settings.effective(x.Service))
 	t.meet(x)
 }
 
 func (t *term) meet(x registry.Instance) {
-	c := t.inForce(x.Service)
+	c := t.settings.effective(x.Service)
 	in := evidence.Instance{Handle: x.Handle, ID: x.ID, Service: x.Service, Profile: c.Profile}
 	target := t.probes.Target(x.ID)
 	in.Probers, in.Before = target.Probers, target.Previous

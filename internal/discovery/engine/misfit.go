@@ -34,20 +34,9 @@ var (
 // uncalled is no misfit: a service that nobody calls looks the same.
 const uncalled = "outcomes: nobody calls the service, or who does reports nothing (gateways, resolvers and agents do)"
 
-// profile is what a service's contract declares that its runtime can supply.
-func (t *term) profile(name string) eligibility.Profile {
-	if t.inventory.OutcomesOnly(name) {
-		return eligibility.Profile{Outcomes: true}
-	}
-	if c, declared := t.contracts[name]; declared {
-		return c.Profile
-	}
-	return DefaultContract().Profile
-}
-
 // misfits of a service, and whether no outcome ever came that could have.
 func (t *term) misfits(name string) (out []Misfit, quiet bool) {
-	declared := t.profile(name)
+	declared := t.settings.declared(name).Profile
 	for _, class := range t.ingest.Undeclared(name, lately).Without(declared).Classes() {
 		out = append(out, Misfit{class, surplus[class]})
 	}
@@ -66,14 +55,8 @@ func (t *term) misfits(name string) (out []Misfit, quiet bool) {
 }
 
 // Misfits of a service's capability profile.
-func (p *Plane) Misfits(name string) []Misfit {
-	t := p.current()
-	if t == nil {
-		return nil
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	out, _ := t.misfits(name)
+func (p *Plane) Misfits(name string) (out []Misfit) {
+	p.locked(func(t *term) { out, _ = t.misfits(name) })
 	return out
 }
 
@@ -94,7 +77,7 @@ func (t *term) findings(name string) (lines []string) {
 func (t *term) said(name string) map[string][]string {
 	out := map[string][]string{}
 	declared := map[string]eligibility.Dependency{} // :: name → as the contract has it
-	for _, d := range t.inForce(name).Dependencies {
+	for _, d := range t.settings.effective(name).Dependencies {
 		declared[d.Name] = d
 	}
 	for _, x := range t.reg.Of(name) {

@@ -1,7 +1,7 @@
 // Package engine runs the discovery plane while its control leads: once a
 // second it takes in what hosts and callers say of every instance, folds it
 // into verdicts, records each change of one, and makes the views. Read [Plane]
-// first, then second.go.
+// first, then tick.go.
 //
 // Callers and gateways pick by its views, and deployments wait for its verdicts.
 // It has no sockets: what comes in is handed to it, and what it computes is
@@ -29,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -129,8 +130,8 @@ type Plane struct {
 	log *slog.Logger
 
 	mu      sync.Mutex
-	term    *term         // nil while another leads, and until it is rebuilt
-	changed chan struct{} // closed at the next change of a verdict
+	term    *term // nil while another leads, and until it is rebuilt
+	changed notify.Broadcast
 
 	detected *prometheus.HistogramVec // nil measures nothing
 }
@@ -150,7 +151,7 @@ func New(cfg Config) *Plane {
 		cfg.Acks = nobody{}
 	}
 	cfg.Bucket = history.BoundedBucket(cfg.Bucket)
-	p := &Plane{cfg: cfg, log: cfg.Logger, changed: make(chan struct{})}
+	p := &Plane{cfg: cfg, log: cfg.Logger}
 	if cfg.Metrics != nil {
 		p.detected = newDetection(cfg.Metrics)
 		cfg.Metrics.MustRegister(newProberCollector(p), newCollector(p), newRuntimeCollector(p))
@@ -234,7 +235,7 @@ func (p *Plane) set(t *term) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.term = t
-	p.move()
+	p.changed.Notify()
 }
 
 func (p *Plane) current() *term {
@@ -270,7 +271,7 @@ func (p *Plane) Standings(name string) ([]Standing, bool) {
 	}
 	t.mu.Lock()
 	all, published := t.eval.Standings(name), t.eval.View(name)
-	said, findings, declared := t.said(name), t.findings(name), t.profile(name)
+	said, findings, declared := t.said(name), t.findings(name), t.settings.declared(name).Profile
 	for i := range all {
 		all[i].Account.Classes = t.tellProbes(all[i].ID, name, all[i].Account.Classes)
 	}
@@ -317,14 +318,9 @@ func tellTogether(all []Standing, published *view.Service) {
 }
 
 // View is what is published of a service; nil is nothing yet.
-func (p *Plane) View(name string) *view.Service {
-	t := p.current()
-	if t == nil {
-		return nil
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.eval.View(name)
+func (p *Plane) View(name string) (out *view.Service) {
+	p.locked(func(t *term) { out = t.eval.View(name) })
+	return out
 }
 
 // locked calls f with the current term locked. It returns false if there is no term.

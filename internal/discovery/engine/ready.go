@@ -40,20 +40,4 @@ func (p *Plane) Readiness(service, instance string) Readiness {
 
 // Changed is closed at the next change of a verdict, when a view follows routes
 // that it did not follow, and when this control begins or ends to lead.
-func (p *Plane) Changed() <-chan struct{} {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.changed
-}
-
-// move wakes who waits for Changed; p.mu is held.
-func (p *Plane) move() {
-	close(p.changed)
-	p.changed = make(chan struct{})
-}
-
-func (p *Plane) moved() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.move()
-}
+func (p *Plane) Changed() <-chan struct{} { return p.changed.Wait() }

@@ -81,7 +81,7 @@ func (p *Plane) Try(ctx context.Context, name string, c eligibility.Contract, si
 		return Trial{}, errcode.New(errcode.Unavailable, "ask again in a few seconds", "nothing is known of instances yet: this control has only just begun to observe")
 	}
 	t.mu.Lock()
-	c = t.governing(name, t.lookable(c))
+	c = t.settings.adjust(name, c)
 	t.mu.Unlock()
 	seconds := int64(since / time.Second)
 	past, records, err := t.past(ctx, name, seconds)
@@ -123,7 +123,7 @@ func begins(past evaluate.Past, seconds int64) int64 {
 // past gathers what is retained of the service.
 func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.Past, []history.Record, error) {
 	t.mu.Lock()
-	past := evaluate.Past{Service: name, InForce: t.inForce(name), Guard: t.policy(name).Guard.Policy(), To: t.eval.Now()}
+	past := evaluate.Past{Service: name, InForce: t.settings.effective(name), Guard: t.settings.policy(name).Guard.Policy(), To: t.eval.Now()}
 	there := t.eval.Entered(name)
 	t.mu.Unlock()
 	past.From = max(past.To-seconds+1, 1)
@@ -188,7 +188,7 @@ func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (ou
 			continue
 		}
 		t.mu.Lock()
-		c = t.governing(name, t.lookable(c))
+		c = t.settings.adjust(name, c)
 		t.mu.Unlock()
 		out = append(out, evaluate.Earlier{Until: until, Contract: c})
 	}

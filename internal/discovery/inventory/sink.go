@@ -71,11 +71,11 @@ func (s *sink) List(listings ...source.Listing) {
 func (s *sink) Update(e source.Event) {
 	defer s.lock().Unlock()
 	id := scopeID{s.name, e.Scope}
+	if sc := s.scopes[e.Scope]; sc != nil {
+		sc.events, sc.synced = append(sc.events, e.Instance), nil
+	}
 	if !s.in.accepts(id, e.Instance) {
 		return
-	}
-	if sc := s.scopes[e.Scope]; sc != nil {
-		sc.events = append(sc.events, e.Instance)
 	}
 	s.in.put(s.in.entry(id, s.traits.Deployed, e.Instance))
 	if e.Verified {

@@ -1,0 +1,137 @@
+package engine
+
+import (
+	"context"
+	"encoding/json"
+	"reflect"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// settings holds the declared health contracts and policies, including those of services that have
+// no instances yet.
+type settings struct {
+	contracts map[string]eligibility.Contract
+	policies  map[string]policy.Policy
+	readAt    uint64 // store sequence
+
+	outcomesOnly func(service string) bool
+	canProbe     func() bool
+}
+
+// readSettings reloads the settings if they have changed. It returns false if the store fails.
+// Only the tick loop writes settings, so it can read them without the lock.
+func (t *term) readSettings(ctx context.Context) bool {
+	old, at := t.settings, t.lead.Sequence(KindContract, KindGovernance)
+	if at == old.readAt && at != 0 {
+		return true
+	}
+	contracts, ok := readDeclared(ctx, t.p.cfg, KindContract, DefaultContract, nil)
+	if !ok {
+		return false
+	}
+	// An invalid policy must not fall back to the default, which allows every caller.
+	policies, ok := readDeclared(ctx, t.p.cfg, KindGovernance, policy.DefaultPolicy, old.policies)
+	if !ok {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.settings.contracts, t.settings.policies, t.settings.readAt = contracts, policies, at
+	for name := range t.services {
+		if !reflect.DeepEqual(old.contracts[name], contracts[name]) ||
+			!reflect.DeepEqual(old.policies[name], policies[name]) {
+			t.reconfigure(name)
+		}
+	}
+	return true
+}
+
+// readDeclared decodes the documents of a kind over their defaults. An invalid document is replaced
+// by its entry in fallback, if there is one.
+func readDeclared[T interface{ Check() error }](
+	ctx context.Context, cfg Config, kind string, defaults func() T, fallback map[string]T,
+) (map[string]T, bool) {
+	docs, _, err := cfg.Store.List(ctx, store.Query{Kind: kind})
+	if err != nil {
+		cfg.Logger.Warn("cannot read settings; keeping the current ones", "kind", kind, "error", err)
+		return nil, false
+	}
+	out := map[string]T{}
+	for _, d := range docs {
+		x := defaults()
+		err := json.Unmarshal(d.Body, &x)
+		if err == nil {
+			err = x.Check()
+		}
+		if err == nil {
+			out[d.Name] = x
+			continue
+		}
+		cfg.Logger.Warn("ignoring invalid settings", "kind", kind, "service", d.Name, "error", err)
+		if old, ok := fallback[d.Name]; ok {
+			out[d.Name] = old
+		}
+	}
+	return out, true
+}
+
+func (s *settings) policy(name string) policy.Policy {
+	if p, ok := s.policies[name]; ok {
+		return p
+	}
+	return policy.DefaultPolicy()
+}
+
+// declared returns a service's contract, limited to the evidence that its source supports.
+func (s *settings) declared(name string) eligibility.Contract {
+	c, ok := s.contracts[name]
+	if !ok {
+		c = DefaultContract()
+	}
+	if s.outcomesOnly(name) {
+		c.Profile = eligibility.Profile{Outcomes: true}
+	}
+	return c
+}
+
+// effective returns the contract by which a service is evaluated.
+func (s *settings) effective(name string) eligibility.Contract {
+	return s.adjust(name, s.declared(name))
+}
+
+// adjust applies the policy's ramp, and relies on self-reports if there is no prober.
+func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contract {
+	if c.Profile.Self && !s.canProbe() {
+		c.Profile.Probe, c.Look = false, nil
+	}
+	if r := s.policy(name).Ramp; r != nil {
+		c.Ramp, c.Steps = r.Seconds, nil
+		for _, x := range r.Steps {
+			c.Steps = append(c.Steps, eligibility.Permille(x*1000+0.5))
+		}
+	}
+	return c
+}
+
+// Policy is what governs a service now. False says that nothing is known: this
+// control does not lead, or has only just begun to.
+func (p *Plane) Policy(name string) (policy.Policy, bool) {
+	t := p.current()
+	if t == nil {
+		return policy.Policy{}, false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.settings.policy(name), true
+}
+
+func encode(x any) []byte {
+	b, err := json.Marshal(x)
+	if err != nil { // it holds nothing that JSON cannot say
+		panic("discovery: cannot encode what governs a service: " + err.Error())
+	}
+	return b
+}
