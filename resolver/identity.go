@@ -1,7 +1,6 @@
 package resolver
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -9,7 +8,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
@@ -35,22 +33,9 @@ func identify(cfg *Config) (views viewclient.Config, folder *credential.Folder, 
 
 // renewal asks the plane's addresses in turn to sign a request.
 func renewal(plane []string, dial []grpc.DialOption) credential.Call {
-	return func(ctx context.Context, csr []byte) (cert, bundle []byte, err error) {
-		for _, address := range plane {
-			var got *pb.RenewResponse
-			if got, err = renewAt(ctx, address, dial, csr); err == nil {
-				return got.GetCertificatePem(), got.GetBundlePem(), nil
-			}
-		}
-		return nil, nil, err
+	targets := make([]string, len(plane))
+	for i, address := range plane {
+		targets[i] = reconnect.DialTarget(address)
 	}
-}
-
-func renewAt(ctx context.Context, address string, dial []grpc.DialOption, csr []byte) (got *pb.RenewResponse, err error) {
-	conn, err := grpc.NewClient(reconnect.DialTarget(address), dial...)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, conn.Close()) }()
-	return pb.NewIdentityServiceClient(conn).Renew(ctx, &pb.RenewRequest{CsrPem: csr})
+	return credential.RenewVia(targets, dial...)
 }

@@ -238,17 +238,17 @@ func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
 	}
 	good := resolver.Config{StateDir: filepath.Join(dir, "state"), Plane: []string{"127.0.0.1:1"}, Identity: "x", Services: []string{"a"}}
 	for want, change := range map[string]func(*resolver.Config){
-		"StateDir is empty":          func(c *resolver.Config) { c.StateDir = "" },
-		"cannot be a folder":         func(c *resolver.Config) { c.StateDir = file },
-		"no address of the plane":    func(c *resolver.Config) { c.Plane = nil },
-		"no identity":                func(c *resolver.Config) { c.Identity = "" },
-		"the folder of the identity": func(c *resolver.Config) { c.Identity = filepath.Join(dir, "nothing") },
-		"cert.pem is damaged":        func(c *resolver.Config) { c.Identity = damaged },
-		"a service has no name":      func(c *resolver.Config) { c.Services = []string{""} },
-		"2001 services are named":    func(c *resolver.Config) { c.Services = make([]string, 2001) },
-		"Fallback has":               func(c *resolver.Config) { c.Fallback = map[string][]string{"a": {""}} },
-		"Ejection has":               func(c *resolver.Config) { c.Ejection.Share = 2 },
-		"RetryBudget has":            func(c *resolver.Config) { c.Retry.Share = -1 },
+		"StateDir is empty":            func(c *resolver.Config) { c.StateDir = "" },
+		"cannot be a folder":           func(c *resolver.Config) { c.StateDir = file },
+		"no address of the plane":      func(c *resolver.Config) { c.Plane = nil },
+		"no identity":                  func(c *resolver.Config) { c.Identity = "" },
+		"the folder of the identity":   func(c *resolver.Config) { c.Identity = filepath.Join(dir, "nothing") },
+		"invalid credential: cert.pem": func(c *resolver.Config) { c.Identity = damaged },
+		"a service has no name":        func(c *resolver.Config) { c.Services = []string{""} },
+		"2001 services are named":      func(c *resolver.Config) { c.Services = make([]string, 2001) },
+		"Fallback has":                 func(c *resolver.Config) { c.Fallback = map[string][]string{"a": {""}} },
+		"Ejection has":                 func(c *resolver.Config) { c.Ejection.Share = 2 },
+		"RetryBudget has":              func(c *resolver.Config) { c.Retry.Share = -1 },
 	} {
 		c := good
 		change(&c)

@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -15,6 +17,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -192,7 +195,7 @@ func (cmd *identityRenewCmd) Run(c *call) error {
 	if err := c.reach(f, address); err != nil {
 		return err
 	}
-	if err := f.Renew(c.ctx, renewAt(f, address)); err != nil {
+	if err := credential.Renew(c.ctx, f, renewAt(f, address)); err != nil {
 		return err
 	}
 	return c.tellIdentity(cmd.Dir)
@@ -219,7 +222,9 @@ func (c *call) dialBy(folder string) (*client, error) {
 
 // tlsAddress is where control is shown an identity.
 func (c *call) tlsAddress() (string, error) {
-	api := orDefault(c.opts.API, DefaultAPI)
+	// The file exists only on a machine that runs control.
+	local, _ := os.ReadFile(filepath.Join(c.opts.Data, options.AddressFile))
+	api := cmp.Or(c.opts.API, strings.TrimSpace(string(local)), DefaultAPI)
 	if path, ok := socketPath(api); ok {
 		return "", errcode.New(errcode.Invalid, "name control by --api HOST:PORT", "an identity is shown by TLS, and not at the socket %s", path)
 	}

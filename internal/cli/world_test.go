@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -194,7 +195,7 @@ func (p *plane) open() error {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p.api.Load().(http.Handler).ServeHTTP(w, r)
 	})
-	p.server, p.served = &http.Server{Handler: p.counted(identity.LocalMiddleware("ann", handler))}, make(chan error, 1)
+	p.server, p.served = &http.Server{Handler: p.counted(rpcauth.LocalMiddleware("ann", handler))}, make(chan error, 1)
 	go func(s *http.Server, served chan error) { served <- s.Serve(l) }(p.server, p.served)
 	return nil
 }

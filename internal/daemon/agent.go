@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
@@ -20,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
@@ -34,7 +34,7 @@ type agentRole struct {
 	own      *credential.Folder // where it was given an identity
 	resolver *resolver.Resolver
 	agent    *agent.Agent
-	trust    *trust
+	member   *enroll.Member
 	socket   *unixsocket.Listener
 	port     net.Listener // nil without tokens
 	runs     []*running
@@ -42,7 +42,7 @@ type agentRole struct {
 }
 
 func openAgent(p *process, o options.Agent) (*agentRole, error) {
-	a := &agentRole{p: p, o: o, folder: filepath.Join(p.Data, dirAgent, o.Name)}
+	a := &agentRole{p: p, o: o, folder: p.roleDir(identity.Agent, o.Name)}
 	if err := a.open(); err != nil {
 		return nil, errors.Join(err, a.stop())
 	}
@@ -60,10 +60,7 @@ func (a *agentRole) open() error {
 	if err != nil {
 		return err
 	}
-	if a.lock, err = os.OpenFile(filepath.Join(a.folder, fileLock), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
-		return fmt.Errorf("cannot lock the agent's folder: %w", err)
-	}
-	if err := take(a.lock, a.folder); err != nil {
+	if a.lock, err = lockRoleDir(a.folder); err != nil {
 		return err
 	}
 	// 3. What is on disk: it is picked by before any connection is made.
@@ -111,9 +108,6 @@ func (a *agentRole) ready() error {
 
 // identify is what the agent is, and how it dials the plane.
 func (a *agentRole) identify() (identity.Role, *tls.Config, error) {
-	if err := os.MkdirAll(a.folder, 0o700); err != nil {
-		return "", nil, fmt.Errorf("cannot make the agent's folder: %w", err)
-	}
 	if a.o.Identity != "" {
 		f, err := credential.Open(a.o.Identity)
 		if err != nil {
@@ -125,15 +119,13 @@ func (a *agentRole) identify() (identity.Role, *tls.Config, error) {
 		a.own = f
 		return identity.Role(f.Role()), f.TLS(), nil
 	}
-	keys, err := identity.OpenKeystore(a.folder, identity.ForRole(identity.Agent))
+	keys, err := openKeys(a.p, a.folder, identity.Agent, false)
 	if err != nil {
 		return "", nil, err
 	}
 	a.keys = keys
-	a.trust = a.p.newTrust(&trust{
-		role: identity.Agent, name: a.o.Name, keys: keys, controls: a.o.Control, token: fleetToken(a.o.Joining), hint: tokenHint(a.o.Joining, identity.Agent),
-		connected: func() bool { return a.resolver.Status().Connected },
-	})
+	connected := func() bool { return a.resolver.Status().Connected }
+	a.member = enroll.New(joinConfig(identity.Agent, a.o.Joining), keys, connected, a.p.log, a.p.ops)
 	return identity.Agent, keys.ClientTLS(identity.Control, identity.Relay), nil
 }
 
@@ -165,32 +157,15 @@ func (a *agentRole) serve(ctx context.Context) {
 		web(&http.Server{Handler: a.agent.OnPort(), Protocols: protocols}, a.port)
 	}
 	a.runs = append(a.runs, start(ctx, a.agent.Run))
-	if a.trust != nil {
-		a.runs = append(a.runs, start(ctx, a.trust.run))
+	if a.member != nil {
+		a.runs = append(a.runs, start(ctx, a.member.Run))
 		return
 	}
 	a.runs = append(a.runs, start(ctx, func(ctx context.Context) error {
-		a.own.Run(ctx, renewBy(a.own, a.o.Control), func(err error) { a.p.log.Warn("cannot renew the identity, will try again", "error", err) })
+		renew := credential.RenewVia(a.o.Control, grpc.WithTransportCredentials(credentials.NewTLS(a.own.TLS("control"))))
+		a.own.Run(ctx, renew, func(err error) { a.p.log.Warn("cannot renew the identity, will try again", "error", err) })
 		return nil
 	}))
-}
-
-// renewBy asks the first control that renews.
-func renewBy(f *credential.Folder, controls []string) credential.Call {
-	return func(ctx context.Context, csr []byte) (cert, bundle []byte, err error) {
-		for _, address := range controls {
-			var conn *grpc.ClientConn
-			if conn, err = grpc.NewClient(address, grpc.WithTransportCredentials(credentials.NewTLS(f.TLS("control")))); err != nil {
-				continue
-			}
-			cert, bundle, err = identity.RenewOver(conn)(ctx, csr)
-			_ = conn.Close() // it was used for this alone
-			if err == nil {
-				return cert, bundle, nil
-			}
-		}
-		return nil, nil, err
-	}
 }
 
 // stop ends what was begun.
@@ -255,7 +230,7 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	}
 	p.say("agent is up: %s on %s, ops http://%s/", o.Name, where, ops)
 	if a.keys != nil && !a.keys.Have() {
-		if err := a.trust.join(ctx, o.TokenFile != ""); err != nil {
+		if err := a.member.Join(ctx); err != nil {
 			return endedIsFine(ctx, err)
 		}
 	}

@@ -196,9 +196,9 @@ func TestAnAgentIsRefusedWhatCannotBeBeforeAnythingIsMade(t *testing.T) {
 	for says, o := range map[string]options.Agent{
 		"others may read it":            {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: loose},
 		"of 16 characters or more":      {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
-		"no identity is there":          {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
+		"no identity found":             {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
 		"is not 1 to 128 letters":       {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket},
-		"no token to join by":           {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
+		"no token to join with":         {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
 		"something else is there":       {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: precious, Listen: anyPort},
 		"another process listens there": {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
 	} {

@@ -16,6 +16,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
@@ -157,7 +158,7 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	})
 
 	t.Run("gateway name", func(t *testing.T) {
-		for name, want := range map[string]error{"gw": nil, "other": identity.ErrWrongRole} {
+		for name, want := range map[string]error{"gw": nil, "other": credential.ErrWrongRole} {
 			conn, err := net.Dial("tcp", poll)
 			noError(t, err)
 			_, _, err = identity.NamedClientCredentials(keys, identity.Gateway, name).ClientHandshake(ctx, poll, conn)

@@ -29,7 +29,6 @@ import (
 type controlRole struct {
 	p         *process
 	plane     options.Plane
-	lock      *lock
 	authority *identity.Authority
 	keys      *identity.Keystore
 	store     store.Store
@@ -71,11 +70,11 @@ func openControl(ctx context.Context, p *process, plane options.Plane, api strin
 
 func (c *controlRole) open(ctx context.Context, api string) error {
 	// 1. The folder's lock, because everything below belongs to whoever has it.
-	var err error
-	if c.lock, err = openData(c.p.Data); err != nil {
+	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
+	if err != nil {
 		return err
 	}
-	c.closings = append(c.closings, c.lock.Close)
+	c.closings = append(c.closings, lock.Close)
 	// 2. The store, before the authority, because it says which authority it is led under.
 	if c.store, err = openStore(ctx, c.p, c.plane.Store); err != nil {
 		return err
@@ -165,7 +164,7 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 		return err
 	}
 	// 1. What can be refused is refused before anything is made.
-	if err := errors.Join(checkStore(o.Store), inUse(o.Data)); err != nil {
+	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err
 	}
 	if err := free(port{"--api", o.API}, port{"--ops", o.Ops}); err != nil {

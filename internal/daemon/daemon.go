@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
@@ -71,6 +72,9 @@ func (p *process) listensOn(target netip.AddrPort) bool {
 }
 
 func newProcess(p options.Process) (*process, error) {
+	if err := dataformat.CheckDataDir(p.Data); err != nil {
+		return nil, dataDirError(p.Data, err)
+	}
 	tuneMemory()
 	// A reader of the output that ends, like a pager, must not end a role: its
 	// instances would be left running. It is caught and not ignored, because

@@ -10,7 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -43,7 +45,7 @@ func checkStore(name string) error {
 // openStore opens the database, or the embedded store of the data folder.
 func openStore(ctx context.Context, p *process, name string) (store.Store, error) {
 	if name == "" {
-		s, err := sqlite.Open(sqlite.Options{Path: filepath.Join(p.Data, dirControl, "store.db"), Ballast: ballast, Log: p.log})
+		s, err := sqlite.Open(sqlite.Options{Path: filepath.Join(p.Data, dirControl, fileStore), Ballast: ballast, Log: p.log})
 		if err != nil {
 			return nil, storeFault(err)
 		}
@@ -62,8 +64,8 @@ func openStore(ctx context.Context, p *process, name string) (store.Store, error
 // storeFault gives the errors of opening the store their exit code.
 func storeFault(err error) error {
 	switch {
-	case errors.Is(err, store.ErrLocked), errors.Is(err, store.ErrNewer), errors.Is(err, store.ErrReadOnly):
-		return errcode.Wrap(errcode.Invalid, "name another folder by --data, or use the newer program", err)
+	case errors.Is(err, fsutil.ErrLocked), errors.Is(err, dataformat.ErrIncompatible), errors.Is(err, store.ErrReadOnly):
+		return errcode.Wrap(errcode.Invalid, "choose another directory with --data", err)
 	}
 	return err
 }
@@ -73,8 +75,8 @@ func storeFault(err error) error {
 func databaseFault(err error) error {
 	var answered *pgconn.PgError
 	switch {
-	case errors.Is(err, store.ErrNewer):
-		return errcode.Wrap(errcode.Invalid, "use the newer program, or another database", err)
+	case errors.Is(err, dataformat.ErrIncompatible):
+		return errcode.Wrap(errcode.Invalid, "to keep this data, run the Fairlead binary that wrote it; otherwise choose an empty database with --store", err)
 	case errors.Is(err, store.ErrReadOnly):
 		return errcode.Wrap(errcode.Invalid, "name the primary, and a role that may create a schema and write in it", err)
 	case errors.Is(err, store.ErrFull):

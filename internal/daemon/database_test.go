@@ -68,7 +68,7 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 		"no such database": {here("postgres", "absent"), cli.ExitRefused, "create it"},
 		"no right":         {here("reader", "postgres"), cli.ExitRefused, "may create a schema"},
 		"another encoding": {here("postgres", "latin"), cli.ExitRefused, "UTF8"},
-		"a newer schema":   {here("postgres", "newer"), cli.ExitRefused, "newer program"},
+		"a newer schema":   {here("postgres", "newer"), cli.ExitRefused, "newer Fairlead"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			data := folder(t)

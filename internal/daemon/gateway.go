@@ -16,8 +16,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
@@ -29,7 +31,7 @@ type gatewayRole struct {
 	keys    *identity.Keystore
 	gateway *gateway.Gateway
 	holder  *routeclient.Client
-	trust   *trust
+	member  *enroll.Member
 	tables  *tables
 	views   *lateViews
 
@@ -46,25 +48,21 @@ type gatewayRole struct {
 
 // gatewayConfig of one gateway.
 type gatewayConfig struct {
-	name         string
-	controls     []string
+	enroll.Config
 	public, poll string
 	drain        time.Duration
 	bodyTimeout  time.Duration
 	zone         string // empty prefers none
-	token        func(context.Context) (string, error)
-	hint         string
-	anew         bool // an identity comes by itself where it is damaged
 	// stopping is called when nothing is in flight any more.
 	stopping func()
 }
 
 func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	g := &gatewayRole{p: p, tables: &tables{}, views: &lateViews{}}
-	folder := filepath.Join(p.Data, dirGateway, cfg.name)
+	folder := p.roleDir(cfg.Role, cfg.Name)
 	// 1. The identity that was given to it, if it has one.
 	var err error
-	if g.keys, err = openKeys(p, folder, identity.Gateway, cfg.anew); err != nil {
+	if g.keys, err = openKeys(p, folder, identity.Gateway, cfg.Mint != nil); err != nil {
 		return nil, err
 	}
 	revoked, err := p.openRevocations(identity.Gateway, folder)
@@ -72,9 +70,9 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		return nil, err
 	}
 	// 2. The proxy, which locks the folder and opens the listeners.
-	session, guard := newID(), identity.Guard{Socket: identity.SocketGatewayPoll, Revoked: revoked}
+	session, guard := newID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayPoll, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
-		Name: cfg.name, Session: session, Public: cfg.public, Poll: cfg.poll, Dir: folder, Tables: g.tables, Views: g.views,
+		Name: cfg.Name, Session: session, Public: cfg.public, Poll: cfg.poll, Dir: folder, Tables: g.tables, Views: g.views,
 		ServerCreds: g.keys.RoleCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -90,9 +88,9 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	p.listeners.Store(g.gateway.PollAddr().String(), nil)
 	// 3. The holder, after the proxy, because it tells control the addresses.
 	g.holder, err = routeclient.Open(routeclient.Config{
-		Name: cfg.name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), PollAddress: g.gateway.PollAddr().String(),
-		Library: "fairlead gateway " + p.Version, Path: filepath.Join(folder, "routes"), Controls: cfg.controls,
-		Dial: toControl(g.keys, cfg.controls), Polled: g.gateway.Polled, Waiting: g.gateway.Waiting, Refuse: gateway.RefuseRoute, Log: p.log,
+		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), PollAddress: g.gateway.PollAddr().String(),
+		Library: "fairlead gateway " + p.Version, Path: filepath.Join(folder, "routes"), Controls: cfg.Servers,
+		Dial: toControl(g.keys, cfg.Servers), Polled: g.gateway.Polled, Waiting: g.gateway.Waiting, Refuse: gateway.RefuseRoute, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
@@ -100,23 +98,20 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	g.tables.Client = g.holder
 	leader := func() string { return g.holder.Status().Control }
 	g.views.Client, err = viewclient.Open(viewclient.Config{
-		Name: cfg.name, Session: session, Library: "fairlead gateway " + p.Version, Folder: filepath.Join(folder, "views"),
-		Controls: cfg.controls, Relays: viewclient.RelaysLast, Leader: leader,
-		Dial: toControl(g.keys, cfg.controls, identity.Relay), Calls: g.gateway.Calls, Log: p.log,
+		Name: cfg.Name, Session: session, Library: "fairlead gateway " + p.Version, Folder: filepath.Join(folder, "views"),
+		Controls: cfg.Servers, Relays: viewclient.RelaysLast, Leader: leader,
+		Dial: toControl(g.keys, cfg.Servers, identity.Relay), Calls: g.gateway.Calls, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
-	g.reports = gateway.Reports{Control: leader, Dial: toControl(g.keys, cfg.controls), Alone: g.alone, Zone: cfg.zone}
-	g.trust = p.newTrust(&trust{
-		role: identity.Gateway, name: cfg.name, keys: g.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint,
-		connected: func() bool { return g.holder.Status().Connected },
-	})
+	g.reports = gateway.Reports{Control: leader, Dial: toControl(g.keys, cfg.Servers), Alone: g.alone, Zone: cfg.zone}
+	g.member = enroll.New(cfg.Config, g.keys, func() bool { return g.holder.Status().Connected }, p.log, p.ops)
 	g.revocations = revocationWatcher{
-		list: revoked, keys: g.keys, controls: cfg.controls, log: p.log, evictHost: g.gateway.EvictHost,
+		list: revoked, keys: g.keys, controls: cfg.Servers, log: p.log, evictHost: g.gateway.EvictHost,
 	}
 	g.tellAges()
-	p.ops.Check("routes of gateway "+cfg.name, g.ready)
+	p.ops.Check("routes of gateway "+cfg.Name, g.ready)
 	return g, nil
 }
 
@@ -181,7 +176,7 @@ func (g *gatewayRole) serve(ctx context.Context) {
 	g.serving = start(ctx, g.gateway.Run)
 	g.following = start(ctx, g.holder.Run)
 	g.seeing = start(ctx, g.views.Run)
-	g.trusting = start(ctx, g.trust.run)
+	g.trusting = start(ctx, g.member.Run)
 	g.reporting = start(ctx, func(ctx context.Context) error { return g.gateway.Report(ctx, g.reports) })
 }
 
@@ -214,7 +209,7 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	if err != nil {
 		return err
 	}
-	// 1. What can be refused is refused before anything is made.
+	// Validate the options before creating anything.
 	if err := identity.CheckName(o.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -222,50 +217,18 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 		return err
 	}
 	g, err := openGateway(p, gatewayConfig{
-		name: o.Name, controls: o.Control, public: o.Listen, poll: o.Poll, drain: o.Drain, bodyTimeout: o.BodyTimeout, zone: o.Zone, token: fleetToken(o.Joining), hint: tokenHint(o.Joining, identity.Gateway),
+		Config: joinConfig(identity.Gateway, o.Joining),
+		public: o.Listen, poll: o.Poll, drain: o.Drain, bodyTimeout: o.BodyTimeout, zone: o.Zone,
 	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.stop(true)) }()
-	ops, err := p.serveOps(o.Ops)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
-	// 2. Without an identity it is nobody; with one it serves whether or not control is there.
-	if !g.keys.Have() {
-		if err := g.trust.join(ctx, o.TokenFile != ""); err != nil {
-			return endedIsFine(ctx, err)
-		}
-	}
-	g.serve(ctx)
-	p.say("gateway is up: %s, requests http://%s/, hosts %s, ops http://%s/", o.Name, g.gateway.PublicAddr(), g.gateway.PollAddr(), ops)
-	releaseMemory()
-	return g.wait(ctx)
-}
-
-// wait for the end that is asked for, or for a failure.
-func (g *gatewayRole) wait(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-g.serving.done:
-		return g.serving.err
-	}
-}
-
-func tokenHint(j options.Joining, role identity.Role) string {
-	if j.TokenFile == "" {
-		return "start it with --token-file FILE, and write into FILE what `" + tokenFor(role, j.Name) + "` prints"
-	}
-	return "write into " + j.TokenFile + " what `" + tokenFor(role, j.Name) + "` prints"
-}
-
-// tokenFor is the command that makes a token for a name: one that joined before
-// joins again by no other.
-func tokenFor(role identity.Role, name string) string {
-	return "fairlead token create --role " + string(role) + " --name " + name
+	return p.runMember(ctx, g.member, o.Ops, func(ops string) *running {
+		g.serve(ctx)
+		p.say("gateway is up: %s, requests http://%s/, hosts %s, ops http://%s/", o.Name, g.gateway.PublicAddr(), g.gateway.PollAddr(), ops)
+		return g.serving
+	})
 }
 
 // endedIsFine: to be told to end before the beginning is no failure.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
@@ -24,33 +24,30 @@ type hostRole struct {
 	name     string
 	keys     *identity.Keystore
 	host     *host.Host
-	trust    *trust
+	member   *enroll.Member
 	running  *running
 	trusting *running
 }
 
 // hostConfig of one host.
 type hostConfig struct {
-	name, zone string
-	controls   []string
-	advertise  netip.Addr
-	keep       bool          // instances run on at the end
-	leave      time.Duration // how long at most others are given to take what runs
-	token      func(context.Context) (string, error)
-	hint       string
-	anew       bool // an identity comes by itself where it is damaged
+	enroll.Config
+	zone      string
+	advertise netip.Addr
+	keep      bool          // instances run on at the end
+	leave     time.Duration // how long at most others are given to take what runs
 }
 
 func openHost(p *process, cfg hostConfig) (*hostRole, error) {
-	h := &hostRole{name: cfg.name}
-	folder := filepath.Join(p.Data, dirHost, cfg.name)
+	h := &hostRole{name: cfg.Name}
+	folder := p.roleDir(cfg.Role, cfg.Name)
 	var err error
-	if h.keys, err = openKeys(p, folder, identity.Host, cfg.anew); err != nil {
+	if h.keys, err = openKeys(p, folder, identity.Host, cfg.Mint != nil); err != nil {
 		return nil, err
 	}
 	h.host, err = host.New(host.Config{
-		Name: cfg.name, Zone: cfg.zone, Dir: folder, Control: cfg.controls, DialControl: toControl(h.keys, cfg.controls),
-		Identities: certs.Issuer{Issue: issuer(h.keys, cfg.controls), Bundle: h.keys.Bundle}, Plane: cfg.controls,
+		Name: cfg.Name, Zone: cfg.zone, Dir: folder, Control: cfg.Servers, DialControl: toControl(h.keys, cfg.Servers),
+		Identities: certs.Issuer{Issue: issuer(h.keys, cfg.Servers), Bundle: h.keys.Bundle}, Plane: cfg.Servers,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
@@ -60,11 +57,8 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.ops.Check("disk of host "+cfg.name, h.host.Health)
-	h.trust = p.newTrust(&trust{
-		role: identity.Host, name: cfg.name, keys: h.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint,
-		connected: h.host.Connected,
-	})
+	p.ops.Check("disk of host "+cfg.Name, h.host.Health)
+	h.member = enroll.New(cfg.Config, h.keys, h.host.Connected, p.log, p.ops)
 	return h, nil
 }
 
@@ -96,7 +90,7 @@ func issueAt(ctx context.Context, keys *identity.Keystore, address, service stri
 // serve adopts what runs and keeps it running.
 func (h *hostRole) serve(ctx context.Context) {
 	h.running = start(ctx, h.host.Run)
-	h.trusting = start(ctx, h.trust.run)
+	h.trusting = start(ctx, h.member.Run)
 }
 
 // stop stops the instances, or leaves them.
@@ -113,7 +107,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	if err != nil {
 		return err
 	}
-	// 1. What can be refused is refused before anything is made.
+	// Validate the options before creating anything.
 	if err := identity.CheckName(o.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -128,34 +122,20 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		return err
 	}
 	h, err := openHost(p, hostConfig{
-		name: o.Name, zone: o.Zone, controls: o.Control, advertise: advertise, keep: o.KeepInstances, leave: o.Leave,
-		token: fleetToken(o.Joining), hint: tokenHint(o.Joining, identity.Host),
+		Config: joinConfig(identity.Host, o.Joining),
+		zone:   o.Zone, advertise: advertise, keep: o.KeepInstances, leave: o.Leave,
 	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, h.stop()) }()
-	ops, err := p.serveOps(o.Ops)
-	if err != nil {
-		return err
+	err = p.runMember(ctx, h.member, o.Ops, func(ops string) *running {
+		h.serve(ctx)
+		p.say("host is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
+		return h.running
+	})
+	if ctx.Err() != nil && h.running != nil && !o.KeepInstances && o.Leave > 0 {
+		p.say("ending: what runs here is served by other hosts first, where they can take it, for at most %s; a second Ctrl-C ends at once", o.Leave)
 	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
-	// 2. With an identity it runs what it was assigned, whether or not control is there.
-	if !h.keys.Have() {
-		if err := h.trust.join(ctx, o.TokenFile != ""); err != nil {
-			return endedIsFine(ctx, err)
-		}
-	}
-	h.serve(ctx)
-	p.say("host is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
-	releaseMemory()
-	select {
-	case <-ctx.Done():
-		if !o.KeepInstances && o.Leave > 0 {
-			p.say("ending: what runs here is served by other hosts first, where they can take it, for at most %s; a second Ctrl-C ends at once", o.Leave)
-		}
-		return nil
-	case <-h.running.done:
-		return h.running.err
-	}
+	return err
 }

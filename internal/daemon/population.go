@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -60,7 +61,7 @@ const rememberEvery = 2 * time.Second
 // by 5%.
 func (c *controlRole) remember(ctx context.Context, l *leader.Term, written population) {
 	floor := admission.Floor(c.plane.ReconnectFloor)
-	for sleep(ctx, rememberEvery) {
+	for retry.Sleep(ctx, rememberEvery) {
 		now := population{Subscribers: c.views.Admission.Population(), Services: c.views.Acks.SessionCounts()}
 		limit := floor.Limit(written.Subscribers)
 		if maps.Equal(now.Services, written.Services) && 20*abs(floor.Limit(now.Subscribers)-limit) < limit {

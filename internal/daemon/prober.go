@@ -3,14 +3,13 @@ package daemon
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
-	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
@@ -20,48 +19,39 @@ type proberRole struct {
 	lock     *os.File
 	keys     *identity.Keystore
 	prober   *prober.Role
-	trust    *trust
+	member   *enroll.Member
 	running  *running
 	trusting *running
 }
 
 // proberConfig of one prober.
 type proberConfig struct {
-	name, zone string
-	controls   []string
-	token      func(context.Context) (string, error)
-	hint       string
-	anew       bool // an identity comes by itself where it is damaged
+	enroll.Config
+	zone string
 }
 
 func openProber(p *process, cfg proberConfig) (*proberRole, error) {
-	r := &proberRole{name: cfg.name}
-	folder := filepath.Join(p.Data, dirProber, cfg.name)
+	r := &proberRole{name: cfg.Name}
+	folder := p.roleDir(cfg.Role, cfg.Name)
 	var err error
-	if r.keys, err = openKeys(p, folder, identity.Prober, cfg.anew); err != nil {
+	if r.keys, err = openKeys(p, folder, identity.Prober, cfg.Mint != nil); err != nil {
 		return nil, err
 	}
 	// Two of one name would take each other's stream away for ever.
-	if r.lock, err = os.OpenFile(filepath.Join(folder, fileLock), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
-		return nil, fmt.Errorf("cannot lock prober folder: %w", err)
-	}
-	if err := take(r.lock, folder); err != nil {
-		return nil, errors.Join(err, r.lock.Close())
+	if r.lock, err = lockRoleDir(folder); err != nil {
+		return nil, err
 	}
 	r.prober = prober.NewRole(prober.RoleConfig{
-		Name: cfg.name, Zone: cfg.zone, Control: cfg.controls, Connect: prober.ByGRPC(toControl(r.keys, cfg.controls)),
+		Name: cfg.Name, Zone: cfg.zone, Control: cfg.Servers, Connect: prober.ByGRPC(toControl(r.keys, cfg.Servers)),
 		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(),
 	})
-	r.trust = p.newTrust(&trust{
-		role: identity.Prober, name: cfg.name, keys: r.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint,
-		connected: r.prober.Connected,
-	})
+	r.member = enroll.New(cfg.Config, r.keys, r.prober.Connected, p.log, p.ops)
 	return r, nil
 }
 
 func (r *proberRole) serve(ctx context.Context) {
 	r.running = start(ctx, r.prober.Run)
-	r.trusting = start(ctx, r.trust.run)
+	r.trusting = start(ctx, r.member.Run)
 }
 
 func (r *proberRole) stop() error {
@@ -85,7 +75,7 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	if err != nil {
 		return err
 	}
-	// 1. What can be refused is refused before anything is made.
+	// Validate the options before creating anything.
 	if err := identity.CheckName(o.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -96,31 +86,17 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 		return err
 	}
 	r, err := openProber(p, proberConfig{
-		name: o.Name, zone: o.Zone, controls: o.Control, token: fleetToken(o.Joining), hint: tokenHint(o.Joining, identity.Prober),
+		Config: joinConfig(identity.Prober, o.Joining),
+		zone:   o.Zone,
 	})
 	if err != nil {
 		return err
 	}
 	p.ops.Check("prober "+o.Name, r.ready)
 	defer func() { err = errors.Join(err, r.stop()) }()
-	ops, err := p.serveOps(o.Ops)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
-	// 2. Without an identity it is nobody.
-	if !r.keys.Have() {
-		if err := r.trust.join(ctx, o.TokenFile != ""); err != nil {
-			return endedIsFine(ctx, err)
-		}
-	}
-	r.serve(ctx)
-	p.say("prober is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
-	releaseMemory()
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-r.running.done:
-		return r.running.err
-	}
+	return p.runMember(ctx, r.member, o.Ops, func(ops string) *running {
+		r.serve(ctx)
+		p.say("prober is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
+		return r.running
+	})
 }

@@ -74,7 +74,7 @@ func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {
 	if err := errors.Join(gw.stop(), controlPlane.stop()); err != nil {
 		t.Fatal(err)
 	}
-	held, err := filepath.Glob(filepath.Join(apart, dirGateway, "gw-1", "routes*"))
+	held, err := filepath.Glob(filepath.Join(apart, "gateway", "gw-1", "routes*"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -73,7 +74,7 @@ func answer[Req, Resp, Client any](ctx context.Context, c *controlRole, m *Req, 
 	ctx, cancel := context.WithTimeout(ctx, askLeader)
 	defer cancel()
 	req.Header().Set(passed, processName())
-	req.Header().Set(identity.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
+	req.Header().Set(rpcauth.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
 	resp, err := there(dial(&http.Client{Transport: c.way.transport}, "https://"+leader.Address), ctx, req)
 	if err != nil {
 		return nil, errcode.ToGRPC(errcode.FromConnect(err))

@@ -3,10 +3,8 @@ package daemon
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -15,8 +13,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
@@ -29,7 +29,7 @@ type relayRole struct {
 	revocations revocationWatcher
 	watching    *running
 	relay       *relay.Relay
-	trust       *trust
+	member      *enroll.Member
 	listener    net.Listener
 	grpc        *grpc.Server
 	drain       time.Duration
@@ -40,48 +40,41 @@ type relayRole struct {
 
 // relayConfig of one relay.
 type relayConfig struct {
-	name, listen, advertise string
-	controls                []string
-	drain                   time.Duration
-	token                   func(context.Context) (string, error)
-	hint                    string
+	enroll.Config
+	listen, advertise string
+	drain             time.Duration
 }
 
 func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
-	folder := filepath.Join(p.Data, dirRelay, cfg.name)
+	folder := p.roleDir(cfg.Role, cfg.Name)
 	r := &relayRole{p: p, drain: cfg.drain}
 	// 1. The identity that was given to it, if it has one, and the folder's lock.
 	var err error
-	if r.keys, err = identity.OpenKeystore(folder, identity.ForRole(identity.Relay)); err != nil {
+	if r.keys, err = openKeys(p, folder, identity.Relay, false); err != nil {
 		return nil, err
 	}
-	if r.lock, err = os.OpenFile(filepath.Join(folder, fileLock), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
-		return nil, fmt.Errorf("cannot lock relay folder: %w", err)
-	}
-	if err := take(r.lock, folder); err != nil {
-		return nil, errors.Join(err, r.lock.Close())
+	if r.lock, err = lockRoleDir(folder); err != nil {
+		return nil, err
 	}
 	if r.refusals, err = p.openRevocations(identity.Relay, folder); err != nil {
 		return nil, errors.Join(err, r.lock.Close())
 	}
-	r.revocations = revocationWatcher{list: r.refusals, keys: r.keys, controls: cfg.controls, log: p.log}
+	r.revocations = revocationWatcher{list: r.refusals, keys: r.keys, controls: cfg.Servers, log: p.log}
 	// 2. The listener, before what tells control where it is.
 	if r.listener, err = net.Listen("tcp", cfg.listen); err != nil {
 		return nil, errors.Join(cannotListen("--listen", cfg.listen, err), r.lock.Close())
 	}
 	// 3. What it serves: from disk, until control is heard.
 	r.relay, err = relay.Open(relay.Config{
-		Name: cfg.name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertised(cfg.advertise, r.listener.Addr().String()),
-		Folder: folder, Controls: cfg.controls, Dial: toControl(r.keys, cfg.controls), Peer: peerRole, Reporter: reporting, Log: p.log.With("part", "relay"),
+		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertised(cfg.advertise, r.listener.Addr().String()),
+		Folder: folder, Controls: cfg.Servers, Dial: toControl(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporting, Log: p.log.With("part", "relay"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
 	}
-	r.trust = p.newTrust(&trust{
-		role: identity.Relay, name: cfg.name, keys: r.keys, controls: cfg.controls, token: cfg.token, hint: cfg.hint, connected: r.relay.Connected,
-	})
+	r.member = enroll.New(cfg.Config, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
-	p.ops.Check("views of relay "+cfg.name, r.ready)
+	p.ops.Check("views of relay "+cfg.Name, r.ready)
 	return r, nil
 }
 
@@ -94,7 +87,7 @@ func (r *relayRole) ready() error {
 }
 
 func (r *relayRole) serve(ctx context.Context) {
-	guard := identity.Guard{Socket: identity.SocketRelay, Revoked: r.refusals}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.refusals}
 	r.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.refusals})),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -105,7 +98,7 @@ func (r *relayRole) serve(ctx context.Context) {
 	r.serving = start(ctx, func(context.Context) error {
 		return plain("subscribers", r.grpc.Serve(r.p.ops.Watch(r.listener, "relay")))
 	})
-	r.trusting = start(ctx, r.trust.run)
+	r.trusting = start(ctx, r.member.Run)
 }
 
 // stop sends subscribers elsewhere first, while control still hears that this
@@ -127,7 +120,7 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	if err != nil {
 		return err
 	}
-	// 1. What can be refused is refused before anything is made.
+	// Validate the options before creating anything.
 	if err := identity.CheckName(o.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -138,31 +131,16 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 		return err
 	}
 	r, err := openRelay(p, relayConfig{
-		name: o.Name, listen: o.Listen, advertise: o.Advertise, controls: o.Control, drain: o.Drain,
-		token: fleetToken(o.Joining), hint: tokenHint(o.Joining, identity.Relay),
+		Config: joinConfig(identity.Relay, o.Joining),
+		listen: o.Listen, advertise: o.Advertise, drain: o.Drain,
 	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.stop()) }()
-	ops, err := p.serveOps(o.Ops)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
-	// 2. Without an identity it is nobody; with one it serves whether or not control is there.
-	if !r.keys.Have() {
-		if err := r.trust.join(ctx, o.TokenFile != ""); err != nil {
-			return endedIsFine(ctx, err)
-		}
-	}
-	r.serve(ctx)
-	p.say("relay is up: %s, subscribers %s, ops http://%s/", o.Name, r.listener.Addr(), ops)
-	releaseMemory()
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-r.serving.done:
-		return r.serving.err
-	}
+	return p.runMember(ctx, r.member, o.Ops, func(ops string) *running {
+		r.serve(ctx)
+		p.say("relay is up: %s, subscribers %s, ops http://%s/", o.Name, r.listener.Addr(), ops)
+		return r.serving
+	})
 }

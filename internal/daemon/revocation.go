@@ -13,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 const revocationsFile = "revoked.json"
@@ -54,7 +55,7 @@ func (w revocationWatcher) run(ctx context.Context) error {
 			for ctx.Err() == nil {
 				err := w.watch(ctx, address)
 				w.log.Debug("revocation stream ended", "control", address, "error", err)
-				sleep(ctx, refusalsEvery)
+				retry.Sleep(ctx, refusalsEvery)
 			}
 		})
 	}

@@ -15,9 +15,13 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -37,6 +41,9 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	if c.socket, err = unixsocket.Listen(filepath.Join(c.p.Data, options.SocketName)); err != nil {
 		return errors.Join(err, ln.Close())
 	}
+	if err := fsutil.RewriteFile(filepath.Join(c.p.Data, options.AddressFile), []byte(c.address+"\n")); err != nil {
+		c.p.log.Warn("cannot record the API address; commands that use a caller identity may need --api", "error", err)
+	}
 	// 2. The leader and its ports, which tell others where this control listens.
 	c.assemble()
 	// Load revocations before serving. Failed writes are retried by followRefusals.
@@ -45,8 +52,8 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		return errors.Join(fmt.Errorf("cannot read who is refused: %w", err), ln.Close(), c.socket.Close())
 	}
 	// 3. One TLS port: streams for roles, the API for operators.
-	roles, others := identity.Splitter{Log: c.p.log}.Split(c.p.ops.Watch(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
-	guard := identity.Guard{Socket: identity.SocketControl, Revoked: c.refusals}
+	roles, others := tlssplit.Splitter{Match: identity.IsRole, Log: c.p.log}.Split(c.p.ops.Watch(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.refusals}
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.refusals)),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -61,7 +68,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	handler := c.way.through(c.api.Handler())
 	quiet := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.web = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: quiet}
-	c.local = &http.Server{Handler: identity.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: quiet}
+	c.local = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: quiet}
 	c.serving = start(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// 4. The leader, last: whoever it admits must find everything in place.
 	c.leading = start(ctx, func(ctx context.Context) error {
@@ -79,7 +86,7 @@ const refusalsEvery = time.Second
 // followRefusals takes in what other controls revoked.
 func (c *controlRole) followRefusals(ctx context.Context) error {
 	var away logthrottle.Outage
-	for sleep(ctx, refusalsEvery) {
+	for retry.Sleep(ctx, refusalsEvery) {
 		switch err := c.api.Enrollment.SyncRevocations(ctx); {
 		case err == nil:
 			away.Back(time.Now())

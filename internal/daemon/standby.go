@@ -15,6 +15,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -170,7 +171,7 @@ func (w *way) proxy(address string) *httputil.ReverseProxy {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
 			p.Out.Header.Set(passed, processName())
-			p.Out.Header.Set(identity.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
+			p.Out.Header.Set(rpcauth.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
 		},
 		Transport: w.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 )
 
 const upGateway = "gw"
@@ -93,11 +94,8 @@ func (in *installation) check() error {
 		}
 		seen[z] = true
 	}
-	if err := checkStore(in.o.Store); err != nil {
-		return err
-	}
 	// The folder before the ports: who starts twice is told of the first.
-	if err := inUse(in.o.Data); err != nil {
+	if err := checkControlData(in.o.Data, in.o.Store); err != nil {
 		return err
 	}
 	return free(port{"--api", in.o.API}, port{"--ops", in.o.Ops}, port{"--gateway", in.o.Gateway}, port{"--poll", in.o.Poll})
@@ -128,20 +126,19 @@ func (in *installation) lead(ctx context.Context) error {
 
 // open makes the roles; nothing of them runs yet.
 func (in *installation) open() error {
-	controls := []string{in.control.address}
-	mint := func(role identity.Role, name string) func(context.Context) (string, error) {
-		return func(ctx context.Context) (string, error) {
-			token, _, err := in.control.api.Enrollment.CreateToken(ctx, role, name, 0)
-			return token, err
-		}
+	mint := func(ctx context.Context, role identity.Role, name string) (string, error) {
+		token, _, err := in.control.api.Enrollment.CreateToken(ctx, role, name, 0)
+		return token, err
 	}
-	// The user cannot choose these names, so a revoked one is replaced automatically.
-	unrevoked := in.control.refusals.UnrevokedName
-	gatewayName := unrevoked(identity.Gateway, upGateway)
+	member := func(role identity.Role, name string) enroll.Config {
+		// The user cannot choose these names, so a revoked one is replaced automatically.
+		name = in.control.refusals.UnrevokedName(role, name)
+		return enroll.Config{Role: role, Name: name, Servers: []string{in.control.address}, Mint: mint}
+	}
 	var err error
 	in.gateway, err = openGateway(in.p, gatewayConfig{
-		name: gatewayName, controls: controls, public: in.o.Gateway, poll: in.o.Poll, drain: in.o.Drain, bodyTimeout: in.o.BodyTimeout,
-		token: mint(identity.Gateway, gatewayName), hint: "it joins again by itself", anew: true,
+		Config: member(identity.Gateway, upGateway),
+		public: in.o.Gateway, poll: in.o.Poll, drain: in.o.Drain, bodyTimeout: in.o.BodyTimeout,
 		// Instances end when nothing is in flight any more and while the gateway
 		// still hears its hosts, because hosts wait for it to let them go.
 		stopping: func() { in.stopHosts() },
@@ -150,17 +147,14 @@ func (in *installation) open() error {
 		return err
 	}
 	for _, zone := range in.o.Zones {
-		name := unrevoked(identity.Host, hostName(zone))
 		h, err := openHost(in.p, hostConfig{
-			name: name, zone: zone, controls: controls, keep: in.o.KeepInstances,
-			token: mint(identity.Host, name), hint: "it joins again by itself", anew: true,
+			Config: member(identity.Host, hostName(zone)), zone: zone, keep: in.o.KeepInstances,
 		})
 		if err != nil {
 			return err
 		}
 		in.hosts = append(in.hosts, h)
-		name = unrevoked(identity.Prober, proberName(zone))
-		r, err := openProber(in.p, proberConfig{name: name, zone: zone, controls: controls, token: mint(identity.Prober, name), hint: "it joins again by itself", anew: true})
+		r, err := openProber(in.p, proberConfig{Config: member(identity.Prober, proberName(zone)), zone: zone})
 		if err != nil {
 			return err
 		}
@@ -172,19 +166,17 @@ func (in *installation) open() error {
 // join gives an identity of the present authority to who has none.
 func (in *installation) join(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	trusts := []*trust{in.gateway.trust}
+	members := []*enroll.Member{in.gateway.member}
 	for _, h := range in.hosts {
-		trusts = append(trusts, h.trust)
+		members = append(members, h.member)
 	}
 	for _, r := range in.probers {
-		trusts = append(trusts, r.trust)
+		members = append(members, r.member)
 	}
-	for _, t := range trusts {
-		print, err := t.keys.Fingerprint()
-		if err == nil && print == in.control.authority.Fingerprint() {
-			continue
+	for _, m := range members {
+		if c, err := m.Keys.Current(); err != nil || !in.control.authority.Issued(c) {
+			group.Go(func() error { return m.Join(ctx) })
 		}
-		group.Go(func() error { return t.join(ctx, false) })
 	}
 	return group.Wait()
 }

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -86,7 +87,7 @@ func TestUpStartsThoughTheIdentitiesOfItsRolesAreDamaged(t *testing.T) {
 	}
 	again := run(t, up(nil), data)
 	at := again.waitFor(upLine)
-	if n := strings.Count(again.out.String(), "the identity cannot be read, another is made"); n != 4 {
+	if n := strings.Count(again.out.String(), "replacing a corrupt identity"); n != 4 {
 		t.Errorf("it is said %d times:\n%s", n, again.out)
 	}
 	if code, body := get(t, "http://"+at[4]+"/readyz"); code != 200 {
@@ -137,11 +138,11 @@ func TestADataFolderOfANewerVersionIsRefused(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(data, dirControl), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(data, dirControl, fileFormat), []byte("2\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(data, dirControl, dataformat.MarkerFile), []byte("99\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	err := run(t, up(nil), data).end()
-	mustSay(t, err, data, "newer program")
+	mustSay(t, err, data, "newer Fairlead")
 	if !errors.Is(err, errcode.Invalid) {
 		t.Errorf("its code is %s", errcode.CodeOf(err))
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"path/filepath"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
@@ -23,21 +22,9 @@ func (p *Plane) identify() (err error) {
 		return err
 	}
 	p.tls = k.RoleCredentials(identity.ServerOptions{})
-	return p.identifyCaller(a)
-}
-
-func (p *Plane) identifyCaller(a *identity.Authority) error {
-	key, err := credential.NewKey()
+	files, err := a.NewCredential(identity.ID{TrustDomain: a.TrustDomain(), Role: identity.Caller, Name: "test"})
 	if err != nil {
 		return err
 	}
-	csr, err := key.Request()
-	if err != nil {
-		return err
-	}
-	cert, err := a.Sign(csr, identity.ID{TrustDomain: a.TrustDomain(), Role: identity.Caller, Name: "test"})
-	if err != nil {
-		return err
-	}
-	return credential.Files{Key: key.PEM, Cert: cert, Bundle: a.Bundle()}.Write(p.Identity())
+	return files.Write(p.Identity())
 }

@@ -129,3 +129,6 @@ type Relay struct {
 
 // SocketName is the name of the API socket in the data directory.
 const SocketName = "api.sock"
+
+// AddressFile is the file in the data directory in which control records its TLS address.
+const AddressFile = "api.address"

@@ -181,7 +181,7 @@ func TestAnIdentityRenewsItselfAtOneThirdAndExpiredToo(t *testing.T) {
 func TestAnotherIdentityIsNotTakenForARenewal(t *testing.T) {
 	a := authority(t, identity.AuthorityOptions{})
 	f := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch"))))
-	err := f.Renew(t.Context(), func(_ context.Context, csr []byte) (cert, bundle []byte, err error) {
+	err := credential.Renew(t.Context(), f, func(_ context.Context, csr []byte) (cert, bundle []byte, err error) {
 		cert, err = a.Sign(csr, idOf(a, identity.Caller, "other"))
 		return cert, a.Bundle(), err
 	})
@@ -218,7 +218,7 @@ func TestOnlyThePlaneOfItsAuthorityIsDialled(t *testing.T) {
 		{a, identity.Control, ""},
 		{a, identity.Relay, ""},
 		{a, identity.Gateway, "dialled a control or a relay and reached spiffe://fairlead/gateway/x"},
-		{b, identity.Control, "not of an authority that is trusted here"},
+		{b, identity.Control, "signed by another authority"},
 	} {
 		shown, err := shake(t, c.by, c.role, f)
 		if c.fails == "" && (err != nil || shown != "spiffe://fairlead/caller/batch") {

@@ -2,126 +2,133 @@ package credential
 
 import (
 	"context"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"path/filepath"
 	"time"
+
+	"google.golang.org/grpc"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 const (
-	firstRetry = 5 * time.Second
-	lastRetry  = 10 * time.Minute
-	// lookAgain bounds a wait: timers stand still while a machine sleeps, its
-	// clock may be set, and somebody else may write the folder.
-	lookAgain    = time.Hour
-	lookForFirst = time.Second
 	renewTimeout = 30 * time.Second
+	// recheckInterval limits each wait: timers stop while a machine is suspended, the clock may
+	// change, and another process may replace the credential.
+	recheckInterval = time.Hour
 )
 
-// Call asks the plane to sign the request, for the identity that the
-// connection shows: IdentityService/Renew at control.
-type Call func(ctx context.Context, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
-
-// RenewAt is when renewal is due, at one third of the lifetime; zero where no
-// identity could be read.
-func (f *Folder) RenewAt() time.Time {
-	h, err := f.current()
-	if err != nil {
-		return time.Time{}
-	}
-	return h.leaf.NotBefore.Add(h.leaf.NotAfter.Sub(h.leaf.NotBefore) / 3)
+// Store holds a renewable credential.
+type Store interface {
+	// Current returns the latest valid credential, even if it has expired.
+	Current() (*Credential, error)
+	// Install validates and persists a new certificate for the store's key.
+	Install(certPEM, bundlePEM []byte) error
 }
 
-// Renew has the identity signed anew, now, and writes what comes. The key
-// stays.
-func (f *Folder) Renew(ctx context.Context, call Call) error {
-	h, err := f.current()
+// Call asks the control plane to sign a certificate request.
+type Call func(ctx context.Context, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
+
+// RenewVia returns a Call that tries IdentityService.Renew on each gRPC target in turn. The dial
+// options must present the credential that is being renewed.
+func RenewVia(targets []string, dial ...grpc.DialOption) Call {
+	return func(ctx context.Context, csr []byte) (_, _ []byte, err error) {
+		for _, target := range targets {
+			var conn *grpc.ClientConn
+			if conn, err = grpc.NewClient(target, dial...); err != nil {
+				continue
+			}
+			var res *fairleadv1.RenewResponse
+			res, err = fairleadv1.NewIdentityServiceClient(conn).Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr})
+			if err = errors.Join(err, conn.Close()); err == nil {
+				return res.GetCertificatePem(), res.GetBundlePem(), nil
+			}
+		}
+		return nil, nil, err
+	}
+}
+
+// Renew obtains and installs a new certificate for the store's existing key.
+func Renew(ctx context.Context, s Store, call Call) error {
+	c, err := s.Current()
 	if err != nil {
 		return err
 	}
-	csr, err := request(h.key)
+	csr, err := c.Key.Request()
 	if err != nil {
 		return err
 	}
 	cert, bundle, err := call(ctx, csr)
-	if err != nil {
-		return fmt.Errorf("cannot renew %s: %w", h.id, err)
-	}
-	key, err := readFile(filepath.Join(f.dir, FileKey), true)
-	if err != nil {
-		return fmt.Errorf("cannot renew %s: %w", h.id, err)
-	}
-	n, err := parse(key, cert, bundle)
-	if err == nil && n.id.String() != h.id.String() {
-		err = fmt.Errorf("it was signed for %s", n.id)
+	if err == nil {
+		err = s.Install(cert, bundle)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot renew %s: what came does not fit: %w", h.id, err)
-	}
-	if err := (Files{Key: key, Cert: encode(n), Bundle: bundle}).Write(f.dir); err != nil {
-		return err
-	}
-	return f.Reload()
-}
-
-func encode(h *held) (out []byte) {
-	for _, c := range h.chain {
-		out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
-	}
-	return out
-}
-
-// Run renews at one third of each certificate's life until ctx ends, and goes
-// on trying with growing waits, expired or not. A folder that somebody else
-// manages, or that holds nothing yet, is only read again. Failed, which may be
-// nil, is told each time that it does not succeed.
-func (f *Folder) Run(ctx context.Context, call Call, failed func(error)) {
-	retry := firstRetry
-	for ctx.Err() == nil {
-		due := f.RenewAt()
-		switch wait := due.Sub(f.now()); {
-		case due.IsZero():
-			sleep(ctx, lookForFirst)
-			continue
-		case f.Managed():
-			sleep(ctx, lookAgain)
-			continue
-		case wait > 0:
-			sleep(ctx, min(wait, lookAgain))
-			continue
-		}
-		err := f.once(ctx, call)
-		if err == nil {
-			retry = firstRetry
-			continue
-		}
-		if ctx.Err() == nil && failed != nil {
-			failed(err)
-		}
-		sleep(ctx, retry/2+rand.N(retry/2))
-		retry = min(2*retry, lastRetry)
-	}
-}
-
-func (f *Folder) once(ctx context.Context, call Call) error {
-	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
-	defer cancel()
-	if err := f.Renew(ctx, call); err != nil {
-		return err
-	}
-	if !f.RenewAt().After(f.now()) {
-		return errors.New("the new certificate is due for renewal at once: the clocks of this machine and of the plane differ")
+		return fmt.Errorf("cannot renew %s: %w", c.ID(), err)
 	}
 	return nil
 }
 
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
+// Renewer renews a credential whenever it is due. All fields are optional.
+type Renewer struct {
+	Paused  func() bool // suspends renewal while it returns true
+	OnRenew func(*Credential)
+	OnError func(error)
+	Jitter  func(time.Duration) time.Duration // the default is retry.EqualJitter
+}
+
+// RunWhenIssued waits until the store has a credential, and then calls Run.
+func (r Renewer) RunWhenIssued(ctx context.Context, s Store, call Call) {
+	for ctx.Err() == nil {
+		_ = r.Run(ctx, s, call) // returns early only if there is no credential yet
+		retry.Sleep(ctx, time.Second)
 	}
+}
+
+// Run renews the credential until ctx is done, retrying with backoff even after it has expired.
+// It fails immediately if the store has no credential.
+func (r Renewer) Run(ctx context.Context, s Store, call Call) error {
+	if r.Jitter == nil {
+		r.Jitter = retry.EqualJitter
+	}
+	backoff := retry.Backoff{Initial: 5 * time.Second, Max: 10 * time.Minute, Jitter: r.Jitter}
+	for ctx.Err() == nil {
+		c, err := s.Current()
+		if err != nil {
+			return err
+		}
+		wait := min(time.Until(c.RenewAt()), recheckInterval)
+		if r.Paused != nil && r.Paused() {
+			wait = recheckInterval
+		}
+		if wait > 0 {
+			retry.Sleep(ctx, wait)
+			continue
+		}
+		if err = r.attempt(ctx, s, call); err == nil {
+			backoff.Reset()
+			continue
+		}
+		if ctx.Err() == nil && r.OnError != nil {
+			r.OnError(err)
+		}
+		backoff.Sleep(ctx)
+	}
+	return ctx.Err()
+}
+
+func (r Renewer) attempt(ctx context.Context, s Store, call Call) error {
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	if err := Renew(ctx, s, call); err != nil {
+		return err
+	}
+	c, err := s.Current()
+	if err == nil && !c.RenewAt().After(time.Now()) {
+		return errors.New("the new certificate is already due for renewal: check the clocks of this machine and the control plane")
+	}
+	if err == nil && r.OnRenew != nil {
+		r.OnRenew(c)
+	}
+	return err
 }

@@ -16,16 +16,34 @@ const orphanTimeout = 5 * time.Second
 // ErrLocked reports that another process holds a file lock.
 var ErrLocked = errors.New("in use by another process")
 
-// LockPIDFile opens or creates path, locks it until the returned file is closed, and writes this
-// process's pid to it. If a running process holds the lock, it fails immediately with an error
-// that wraps ErrLocked and names the holder's pid.
-func LockPIDFile(path string) (*os.File, error) {
+// TryLock locks f exclusively until it is closed, or returns ErrLocked.
+func TryLock(f *os.File) error { return flock(f, false, false) }
+
+// TryLockShared is like TryLock, but allows other shared locks.
+func TryLockShared(f *os.File) error { return flock(f, true, false) }
+
+// Lock is like TryLock, but waits for the lock.
+func Lock(f *os.File) error { return flock(f, false, true) }
+
+// OpenLocked opens or creates path and calls lock on it.
+func OpenLocked(path string, lock func(*os.File) error) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := lockOrAwaitOrphan(f); err != nil {
+	if err := lock(f); err != nil {
 		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// LockPIDFile opens or creates path, locks it until the returned file is closed, and writes this
+// process's pid to it. If a running process holds the lock, it fails immediately with an error
+// that wraps ErrLocked and names the holder's pid.
+func LockPIDFile(path string) (*os.File, error) {
+	f, err := OpenLocked(path, TryLockPID)
+	if err != nil {
+		return nil, err
 	}
 	// Best effort: locking must also succeed on a full disk.
 	if f.Truncate(0) == nil {
@@ -34,7 +52,8 @@ func LockPIDFile(path string) (*os.File, error) {
 	return f, nil
 }
 
-func lockOrAwaitOrphan(f *os.File) error {
+// TryLockPID is TryLock for a file that contains its holder's pid. It does not modify the file.
+func TryLockPID(f *os.File) error {
 	for deadline := time.Now().Add(orphanTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err := TryLock(f); !errors.Is(err, ErrLocked) {
 			return err

@@ -4,5 +4,5 @@ package fsutil
 
 import "os"
 
-// TryLock does nothing on systems without flock.
-func TryLock(*os.File) error { return nil }
+// flock does nothing on systems without advisory locks.
+func flock(*os.File, bool, bool) error { return nil }

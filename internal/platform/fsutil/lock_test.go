@@ -50,14 +50,14 @@ func TestTheLockOfOneThatWasKilledIsWaitedForAndOfOneThatLivesIsRefusedAtOnce(t 
 	}
 	path := filepath.Join(t.TempDir(), "lock")
 	leave(t, path, dead.Process.Pid, 500*time.Millisecond)
-	if err := lockOrAwaitOrphan(open(t, path)); err != nil {
+	if err := TryLockPID(open(t, path)); err != nil {
 		t.Errorf("its child has ended: %v", err)
 	}
 	path = filepath.Join(t.TempDir(), "lock")
 	leave(t, path, os.Getpid(), time.Minute)
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		if err := lockOrAwaitOrphan(open(t, path)); !errors.Is(err, ErrLocked) {
+		if err := TryLockPID(open(t, path)); !errors.Is(err, ErrLocked) {
 			t.Errorf("got %v", err)
 		}
 		if took := time.Since(began); took != 0 {

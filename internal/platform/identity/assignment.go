@@ -15,7 +15,7 @@ import (
 // payloads give equal tokens, so repeating an assignment changes nothing.
 func (a *Authority) SignAssignment(payload []byte) (string, error) {
 	encoded := base64.RawURLEncoding.EncodeToString(payload)
-	signature, err := a.key.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
+	signature, err := a.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
 	if err != nil {
 		return "", fmt.Errorf("cannot sign assignment: %w", err)
 	}
@@ -29,11 +29,11 @@ func (a *Authority) VerifyAssignment(token string) ([]byte, error) {
 
 // VerifyAssignment returns the payload of a token that a trusted authority signed.
 func (k *Keystore) VerifyAssignment(token string) ([]byte, error) {
-	m, err := k.material()
+	m, err := k.Current()
 	if err != nil {
 		return nil, err
 	}
-	return verifyAssignment(token, m.bundle...)
+	return verifyAssignment(token, m.Bundle...)
 }
 
 func verifyAssignment(token string, authorities ...*x509.Certificate) ([]byte, error) {

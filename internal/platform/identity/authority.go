@@ -8,13 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/big"
 	"net/url"
 	"os"
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 const (
@@ -22,18 +22,12 @@ const (
 	DefaultLifetime = 30 * 24 * time.Hour
 	// authorityLifetime is how long the authority itself lasts.
 	authorityLifetime = 10 * 365 * 24 * time.Hour
-	// skew is how far back a certificate's validity begins, so that a machine
-	// whose clock is a little behind can use it at once.
-	skew = 5 * time.Minute
 
 	fileCAKey  = "ca.key"
 	fileCACert = "ca.crt"
 	fileLock   = "lock"
 	fileMaking = "making.lock" // held while the authority is made, where the folder is shared
 )
-
-// ErrLocked says that another process has the authority's folder open.
-var ErrLocked = errors.New("in use by another process")
 
 // AuthorityOptions of [OpenAuthority]. The zero value is good.
 type AuthorityOptions struct {
@@ -49,7 +43,7 @@ type AuthorityOptions struct {
 // the store. It is safe for concurrent use.
 type Authority struct {
 	opt  AuthorityOptions
-	key  *ecdsa.PrivateKey
+	key  credential.Key
 	cert *x509.Certificate
 	lock *os.File
 }
@@ -64,7 +58,7 @@ func HasAuthority(dir string) (bool, error) {
 }
 
 // OpenAuthority opens the authority in dir, and makes it on first use. The
-// folder is locked until Close: a second process gets [ErrLocked], unless both
+// folder is locked until Close: a second process gets [fsutil.ErrLocked], unless both
 // share it.
 func OpenAuthority(dir string, opt AuthorityOptions) (*Authority, error) {
 	if opt.TrustDomain == "" {
@@ -84,21 +78,20 @@ func OpenAuthority(dir string, opt AuthorityOptions) (*Authority, error) {
 }
 
 func (a *Authority) open(dir string) error {
-	if err := privateFolder(dir); err != nil {
+	if err := makePrivateDir(dir); err != nil {
 		return err
 	}
-	how := unix.LOCK_EX
+	mode := fsutil.TryLock
 	if a.opt.Shared {
-		how = unix.LOCK_SH
+		mode = fsutil.TryLockShared
 	}
-	lock, err := lockFile(filepath.Join(dir, fileLock), how|unix.LOCK_NB)
-	if err != nil {
+	var err error
+	if a.lock, err = fsutil.OpenLocked(filepath.Join(dir, fileLock), mode); err != nil {
 		return err
 	}
-	a.lock = lock
 	if a.opt.Shared {
 		// Of several that find an empty folder, one makes the authority.
-		making, err := lockFile(filepath.Join(dir, fileMaking), unix.LOCK_EX)
+		making, err := fsutil.OpenLocked(filepath.Join(dir, fileMaking), fsutil.Lock)
 		if err != nil {
 			return err
 		}
@@ -113,40 +106,36 @@ func (a *Authority) open(dir string) error {
 // loadKey makes the key where neither key nor certificate is there. A missing
 // certificate alone is what a crash at first use leaves, and is made again.
 func (a *Authority) loadKey(keyPath, certPath string) error {
-	content, err := readPrivate(keyPath)
-	if err != nil {
+	content, err := credential.ReadPrivate(keyPath)
+	if fsutil.IgnoreNotExist(err) != nil {
 		return err
 	}
 	if content == nil {
 		if _, err := os.Stat(certPath); err == nil {
 			return fmt.Errorf("%s is missing beside its certificate: restore it from a backup, or move the folder away and let every role join again by a new token", keyPath)
 		}
-		key, encoded, err := newKey()
-		if err != nil {
-			return err
-		}
-		a.key = key
-		return writePrivate(keyPath, encoded)
+		a.key, err = createKey(keyPath)
+		return err
 	}
-	if a.key, err = parseKey(content); err != nil {
+	if a.key, err = credential.ParseKey(content); err != nil {
 		return fmt.Errorf("%s is damaged (%w): restore it from a backup, or move the folder away and let every role join again by a new token", keyPath, err)
 	}
 	return nil
 }
 
 func (a *Authority) loadCert(path string) error {
-	content, err := readPrivate(path)
-	if err != nil {
+	content, err := credential.ReadPrivate(path)
+	if fsutil.IgnoreNotExist(err) != nil {
 		return err
 	}
 	if content == nil {
 		if a.cert, err = a.selfSign(); err != nil {
 			return err
 		}
-		return writePrivate(path, encodeCerts(a.cert))
+		return fsutil.WriteFile(path, credential.EncodeCerts(a.cert))
 	}
-	certs, err := parseCerts(content)
-	if err == nil && (!certs[0].IsCA || !samePublicKey(certs[0], a.key)) {
+	certs, err := credential.ParseCerts(content)
+	if err == nil && (!certs[0].IsCA || !a.key.Matches(certs[0])) {
 		err = errors.New("it does not belong to the key beside it")
 	}
 	if err != nil {
@@ -172,23 +161,19 @@ func (a *Authority) selfSign() (*x509.Certificate, error) {
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "fairlead authority of " + a.opt.TrustDomain},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: a.opt.TrustDomain}},
-		NotBefore:             now.Add(-skew),
+		NotBefore:             now.Add(-credential.Backdate),
 		NotAfter:              now.Add(authorityLifetime),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
 		MaxPathLenZero:        true,
 	}
-	return a.create(template, template, &a.key.PublicKey)
+	return a.create(template, template, &a.key.Private.PublicKey)
 }
 
 func (a *Authority) create(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
-	if err != nil {
-		return nil, fmt.Errorf("cannot choose a serial number: %w", err)
-	}
-	template.SerialNumber = serial
-	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, a.key)
+	// CreateCertificate generates a random serial number.
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, a.key.Private)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign certificate: %w", err)
 	}
@@ -209,27 +194,10 @@ func (a *Authority) Close() error {
 func (a *Authority) TrustDomain() string { return a.opt.TrustDomain }
 
 // Fingerprint is the SHA-256 of the authority's public key, in hex.
-func (a *Authority) Fingerprint() string { return fingerprint(a.cert) }
+func (a *Authority) Fingerprint() string { return credential.Fingerprint(a.cert) }
 
 // Bundle is the authority's certificate, in PEM.
-func (a *Authority) Bundle() []byte { return encodeCerts(a.cert) }
+func (a *Authority) Bundle() []byte { return credential.EncodeCerts(a.cert) }
 
 // NotAfter is when the authority itself ends.
 func (a *Authority) NotAfter() time.Time { return a.cert.NotAfter }
-
-// lockFile takes the lock, as flock's how says; it ends with the returned
-// file, or with the process.
-func lockFile(path string, how int) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("cannot open lock: %w", err)
-	}
-	err = unix.Flock(int(f.Fd()), how)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		err = fmt.Errorf("the folder is %w: stop that one, or use another folder", ErrLocked)
-	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
-}

@@ -15,6 +15,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 const lockEnv = "IDENTITY_TEST_LOCK_FOLDER"
@@ -53,7 +56,7 @@ func TestASecondProcessOnTheAuthoritysFolderIsRefused(t *testing.T) {
 	if err != nil || line != "opened: <nil>\n" {
 		t.Fatalf("%q, %v", line, err)
 	}
-	if _, err := OpenAuthority(dir, AuthorityOptions{}); !errors.Is(err, ErrLocked) {
+	if _, err := OpenAuthority(dir, AuthorityOptions{}); !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("opened beside another process: %v", err)
 	}
 	if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
@@ -93,7 +96,7 @@ func TestProcessesThatShareAFolderHaveOneAuthority(t *testing.T) {
 	if len(prints) != 1 {
 		t.Errorf("there are %d authorities", len(prints))
 	}
-	if _, err := OpenAuthority(dir, AuthorityOptions{}); !errors.Is(err, ErrLocked) {
+	if _, err := OpenAuthority(dir, AuthorityOptions{}); !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("opened alone beside who shares: %v", err)
 	}
 }
@@ -191,17 +194,17 @@ func TestADamagedAuthoritySaysWhatToDo(t *testing.T) {
 
 func TestACertificateSaysWhatTheSignerDecidedOnly(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	key, _, err := newKey()
+	key, err := credential.NewKey()
 	if err != nil {
 		t.Fatal(err)
 	}
 	der := must[[]byte](t)(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: "king"}, DNSNames: []string{"king.example"},
 		URIs: []*url.URL{{Scheme: "spiffe", Host: "fairlead", Path: "/control/king"}},
-	}, key))
-	csr := pem.EncodeToMemory(&pem.Block{Type: pemCSR, Bytes: der})
+	}, key.Private))
+	csr := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
 	id := ID{DefaultTrustDomain, Host, "h"}
-	certs := must[[]*x509.Certificate](t)(parseCerts(must[[]byte](t)(a.Sign(csr, id))))
+	certs := must[[]*x509.Certificate](t)(credential.ParseCerts(must[[]byte](t)(a.Sign(csr, id))))
 	leaf := certs[0]
 	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != id.String() || leaf.DNSNames != nil || leaf.IPAddresses != nil || leaf.Subject.CommonName != "host h" || leaf.IsCA {
 		t.Errorf("%v %v %v %v", leaf.URIs, leaf.DNSNames, leaf.IPAddresses, leaf.Subject)
@@ -210,7 +213,7 @@ func TestACertificateSaysWhatTheSignerDecidedOnly(t *testing.T) {
 		t.Errorf("it lasts %v", d)
 	}
 	der[len(der)-1] ^= 1 // the signature
-	forged := pem.EncodeToMemory(&pem.Block{Type: pemCSR, Bytes: der})
+	forged := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
 	if _, err := a.Sign(forged, id); err == nil {
 		t.Error("signed for one who does not hold the key")
 	}
@@ -229,11 +232,11 @@ func TestAnIdentityEndsNoLaterThanItsAuthority(t *testing.T) {
 	a := newAuthority(t, c.now)
 	c.add(authorityLifetime - 24*time.Hour)
 	k := newRole(t, a, Host, "h", c.now)
-	if !k.NotAfter().Equal(a.NotAfter()) {
-		t.Errorf("%v, %v", k.NotAfter(), a.NotAfter())
+	if !k.current.Leaf.NotAfter.Equal(a.NotAfter()) {
+		t.Errorf("%v, %v", k.current.Leaf.NotAfter, a.NotAfter())
 	}
 	c.add(48 * time.Hour)
-	var clock *ClockError
+	var clock *credential.ClockError
 	if err := a.Issue(k, ID{DefaultTrustDomain, Host, "h"}); !errors.As(err, &clock) {
 		t.Errorf("an ended authority signed: %v", err)
 	}
@@ -245,7 +248,7 @@ func TestAnAuthorityWhoseClockWasSetBackALittleSignsWhatCanBeUsed(t *testing.T) 
 	c.add(-2 * time.Minute)
 	newRole(t, a, Host, "h", c.now)
 	c.add(-time.Hour)
-	var clock *ClockError
+	var clock *credential.ClockError
 	if err := a.Issue(newKeystore(t, c.now), ID{DefaultTrustDomain, Host, "h"}); !errors.As(err, &clock) {
 		t.Errorf("signed before its own beginning: %v", err)
 	}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // ClientCredentials are a grpc-go client's, for a peer of the expected role.
@@ -28,14 +30,14 @@ func NamedClientCredentials(k *Keystore, role Role, name string) credentials.Tra
 		}
 		p, err := PeerOf(cs)
 		if err == nil && p.ID.Name != name {
-			return fmt.Errorf("%w: dialled %s %s and reached %s", ErrWrongRole, role, name, p.ID)
+			return fmt.Errorf("%w: dialled %s %s and reached %s", credential.ErrWrongRole, role, name, p.ID)
 		}
 		return err
 	}
 	return credentials.NewTLS(cfg)
 }
 
-// ServerCredentials are a grpc-go server's on the first half of [Split]: they
+// ServerCredentials are a grpc-go server's on a listener split by [IsRole]: they
 // take connections that are already shaken and whose peer is a role, and
 // refuse all others. A connection is closed when its certificate ends, so
 // that no stream outlives the identity that opened it, and when that is revoked.
@@ -67,7 +69,7 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		}
 	}
 	if !ok || !conn.ConnectionState().HandshakeComplete {
-		return nil, nil, errors.Join(errNotShaken, raw.Close())
+		return nil, nil, errors.Join(errors.New("the TLS handshake is not complete"), raw.Close())
 	}
 	cs := conn.ConnectionState()
 	p, err := rolePeer(cs, now())
@@ -79,8 +81,14 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
 		SPIFFEID:       &url.URL{Scheme: "spiffe", Host: p.ID.TrustDomain, Path: "/" + string(p.ID.Role) + "/" + p.ID.Name},
 	}
-	stop := c.revoked.onRevoke(p, func() { _ = conn.Close() })
+	stop := c.revoked.OnRevoke(p, func() { _ = conn.Close() })
 	return closeAt(conn, p.NotAfter.Sub(now()), stop), info, nil
+}
+
+// IsRole reports whether [ServerCredentials] accept the connection.
+func IsRole(cs tls.ConnectionState, now time.Time) bool {
+	_, err := rolePeer(cs, now)
+	return err == nil
 }
 
 // rolePeer is the peer where it is a role that may speak gRPC to another, and
@@ -91,7 +99,7 @@ func rolePeer(cs tls.ConnectionState, now time.Time) (Peer, error) {
 	case err != nil:
 		return Peer{}, err
 	case p.Anonymous(), p.Expired, p.ID.Role == Operator, p.ID.Role == Control:
-		return Peer{}, fmt.Errorf("%w: %s is no role with a valid identity", ErrWrongRole, p)
+		return Peer{}, fmt.Errorf("%w: %s is no role with a valid identity", credential.ErrWrongRole, p)
 	case cs.NegotiatedProtocol != "h2":
 		return Peer{}, fmt.Errorf("%s speaks %q, not HTTP/2", p, cs.NegotiatedProtocol)
 	default:

@@ -1,26 +1,18 @@
 package identity
 
 import (
-	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
-	"net/http"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
 	"go.uber.org/goleak"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/protobuf/types/known/wrapperspb"
-
-	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 )
 
 func TestMain(m *testing.M) {
@@ -85,8 +77,7 @@ func newRole(t *testing.T, a *Authority, role Role, name string, now func() time
 	return k
 }
 
-// plane is a control's socket: the guard over handlers that answer every
-// procedure with who called it by what.
+// plane is a TLS server with the control plane's identity.
 type plane struct {
 	authority *Authority
 	control   *Keystore
@@ -131,111 +122,13 @@ func (l *logs) await(t *testing.T, text string) {
 	}
 }
 
-func startPlane(t *testing.T, change func(*plane)) *plane {
+func startPlane(t *testing.T) *plane {
 	t.Helper()
 	p := &plane{serverNow: newClock(), logs: &logs{more: make(chan struct{}, 1)}}
 	p.authority = newAuthority(t, time.Now)
 	p.control = newRole(t, p.authority, Control, "a", p.serverNow.now)
-	if change != nil {
-		change(p)
-	}
-	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	p.addr = ln.Addr().String()
-	cfg := p.control.ServerTLS(ServerOptions{})
-	split := Splitter{Log: slog.New(slog.NewTextHandler(p.logs, nil))}
-	roles, others := split.Split(ln, cfg)
-	guard := Guard{Socket: SocketControl, Now: p.serverNow.now}
-	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)), grpc.UnaryInterceptor(guard.Unary),
-		grpc.StreamInterceptor(guard.Stream), grpc.UnknownServiceHandler(echoStream))
-	rpc.RegisterService(echoService(), nil)
-	web := &http.Server{Handler: guard.HTTP(http.HandlerFunc(echoHTTP))}
-	var running sync.WaitGroup
-	running.Go(func() { expectEnd(t, grpctest.Serve(rpc, roles), nil) })
-	running.Go(func() { expectEnd(t, web.Serve(others), http.ErrServerClosed) })
-	t.Cleanup(func() {
-		rpc.Stop()
-		if err := web.Close(); err != nil {
-			t.Error(err)
-		}
-		running.Wait()
-	})
+	p.addr = serveTLS(t, p.control.ServerTLS(ServerOptions{}), p.logs)
 	return p
-}
-
-func expectEnd(t *testing.T, got, want error) {
-	if !errors.Is(got, want) {
-		t.Errorf("server ended with %v, not %v", got, want)
-	}
-}
-
-// echoStream answers one message on any procedure by gRPC.
-func echoStream(_ any, s grpc.ServerStream) error {
-	var in wrapperspb.StringValue
-	if err := s.RecvMsg(&in); err != nil {
-		return err
-	}
-	return s.SendMsg(wrapperspb.String("grpc-go " + PeerFromContext(s.Context()).String()))
-}
-
-// echoService has one true unary procedure.
-func echoService() *grpc.ServiceDesc {
-	unary := func(_ any, ctx context.Context, dec func(any) error, icpt grpc.UnaryServerInterceptor) (any, error) {
-		in := new(wrapperspb.StringValue)
-		if err := dec(in); err != nil {
-			return nil, err
-		}
-		info := &grpc.UnaryServerInfo{FullMethod: "/" + procRenew}
-		return icpt(ctx, in, info, func(ctx context.Context, _ any) (any, error) {
-			return wrapperspb.String("grpc-go unary " + PeerFromContext(ctx).String()), nil
-		})
-	}
-	return &grpc.ServiceDesc{
-		ServiceName: "fairlead.v1.IdentityService", HandlerType: (*any)(nil),
-		Methods: []grpc.MethodDesc{{MethodName: "Renew", Handler: unary}},
-	}
-}
-
-// echoHTTP answers any procedure by Connect, gRPC and gRPC-Web.
-func echoHTTP(w http.ResponseWriter, r *http.Request) {
-	connect.NewUnaryHandler(r.URL.Path, func(ctx context.Context, _ *connect.Request[wrapperspb.StringValue]) (*connect.Response[wrapperspb.StringValue], error) {
-		return connect.NewResponse(wrapperspb.String("connect " + r.Proto + " " + PeerFromContext(ctx).String())), nil
-	}).ServeHTTP(w, r)
-}
-
-func dialGRPC(t *testing.T, addr string, creds credentials.TransportCredentials) *grpc.ClientConn {
-	t.Helper()
-	conn := must[*grpc.ClientConn](t)(grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds)))
-	t.Cleanup(func() {
-		if err := conn.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	return conn
-}
-
-func callGRPC(t *testing.T, conn *grpc.ClientConn, procedure string) (string, error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	out := new(wrapperspb.StringValue)
-	err := conn.Invoke(ctx, "/"+procedure, wrapperspb.String("x"), out)
-	return out.GetValue(), err
-}
-
-func httpClient(t *testing.T, cfg *tls.Config, h2 bool) *http.Client {
-	transport := &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: h2}
-	t.Cleanup(transport.CloseIdleConnections)
-	return &http.Client{Transport: transport, Timeout: 20 * time.Second}
-}
-
-func callConnect(t *testing.T, c *http.Client, addr, procedure string, opts ...connect.ClientOption) (string, error) {
-	t.Helper()
-	client := connect.NewClient[wrapperspb.StringValue, wrapperspb.StringValue](c, "https://"+addr+"/"+procedure, opts...)
-	res, err := client.CallUnary(t.Context(), connect.NewRequest(wrapperspb.String("x")))
-	if err != nil {
-		return "", err
-	}
-	return res.Msg.GetValue(), nil
 }
 
 // shakeOnce dials, asks for something and waits for the answer: a refusal
@@ -263,4 +156,13 @@ func answerOnce(conn net.Conn) error {
 		_, err = io.Copy(io.Discard, conn)
 	}
 	return errors.Join(err, conn.Close())
+}
+
+func newToken(t *testing.T, a *Authority) Token {
+	t.Helper()
+	token, _, err := MintToken(Host, "", a.Fingerprint(), time.Now(), 0, rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return must[Token](t)(ParseToken(token))
 }

@@ -1,14 +1,12 @@
-// Package identity says who is at the other end of a socket, and what that
-// peer may ask for there. It holds the built-in authority, join tokens, the
-// keystore of a joined role, the TLS configurations of both ends, and the one
-// table of access. It keeps nothing in the store: control keeps the token
-// records there, through [TokenStore]. Read [ID], then [Keystore], then the
-// table in access.go.
+// Package identity issues identities and authenticates peers. It contains the built-in certificate
+// authority, join tokens, the keystore of a joined role, TLS configurations and the revocation
+// list. Package credential handles the certificates, and package rpcauth authorizes calls.
 package identity
 
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
@@ -38,15 +36,8 @@ func Roles() []Role {
 	return []Role{Control, Relay, Gateway, Host, Prober, Agent, Operator, Caller, Service}
 }
 
-// Known says whether r is one of the closed set.
-func (r Role) Known() bool {
-	for _, k := range Roles() {
-		if r == k {
-			return true
-		}
-	}
-	return false
-}
+// Known reports whether r is a defined role.
+func (r Role) Known() bool { return slices.Contains(Roles(), r) }
 
 // ID is one identity: spiffe://<trust domain>/<role>/<name>.
 type ID struct {
@@ -104,8 +95,4 @@ func (id ID) check() error {
 		return fmt.Errorf("trust domain %q: %w", id.TrustDomain, err)
 	}
 	return nil
-}
-
-func (id ID) trustDomain() (spiffeid.TrustDomain, error) {
-	return spiffeid.TrustDomainFromString(id.TrustDomain)
 }

@@ -43,15 +43,3 @@ func Join(ctx context.Context, k *Keystore, j Joining) (err error) {
 	}
 	return k.Install(res.GetCertificatePem(), res.GetBundlePem())
 }
-
-// RenewOver is the call of a [Renewer] over a connection to control that was
-// dialled with [ClientCredentials]. It works with an expired identity too.
-func RenewOver(conn grpc.ClientConnInterface) RenewCall {
-	return func(ctx context.Context, csr []byte) ([]byte, []byte, error) {
-		res, err := fairleadv1.NewIdentityServiceClient(conn).Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr})
-		if err != nil {
-			return nil, nil, errcode.FromGRPC(err)
-		}
-		return res.GetCertificatePem(), res.GetBundlePem(), nil
-	}
-}

@@ -12,10 +12,14 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 )
 
 // issuer is the least control that can serve the identity service.
@@ -26,7 +30,12 @@ type issuer struct {
 }
 
 func (i *issuer) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
-	cert, err := i.authority.Sign(m.GetCsrPem(), PeerFromContext(ctx).ID)
+	remote, _ := peer.FromContext(ctx)
+	client, err := PeerOf(remote.AuthInfo.(credentials.TLSInfo).State)
+	if err != nil {
+		return nil, err
+	}
+	cert, err := i.authority.Sign(m.GetCsrPem(), client.ID)
 	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: i.authority.Bundle()}, errcode.ToGRPC(err)
 }
 
@@ -63,12 +72,14 @@ func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 	control := newRole(t, i.authority, Control, "a", time.Now)
 	control.now = now
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	first, second := Split(ln, control.ServerTLS(ServerOptions{}))
-	guard := Guard{Socket: SocketControl, Now: now}
-	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)), grpc.UnaryInterceptor(guard.Unary))
+	first, second := tlssplit.Splitter{Match: IsRole}.Split(ln, control.ServerTLS(ServerOptions{}))
+	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)))
 	fairleadv1.RegisterIdentityServiceServer(rpc, i)
 	_, handler := fairleadv1connect.NewIdentityServiceHandler(others{issuer: i})
-	web := &http.Server{Handler: guard.HTTP(handler)}
+	web := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		remote := &peer.Peer{AuthInfo: credentials.TLSInfo{State: *r.TLS}}
+		handler.ServeHTTP(w, r.WithContext(peer.NewContext(r.Context(), remote)))
+	})}
 	ended := make(chan error, 2)
 	go func() { ended <- rpc.Serve(first) }()
 	go func() { ended <- web.Serve(second) }()
@@ -109,9 +120,9 @@ func TestARoleJoinsByTokenOnceAndRenewsItselfFreshOrExpired(t *testing.T) {
 	}
 	for _, age := range []time.Duration{0, 40 * 24 * time.Hour} {
 		server.add(age)
-		conn := dialGRPC(t, addr, ClientCredentials(k, Control))
-		before := k.current.leaf
-		if err := (Renewer{}).withDefaults().once(t.Context(), k, RenewOver(conn)); err != nil || k.current.leaf.Equal(before) {
+		call := credential.RenewVia([]string{addr}, grpc.WithTransportCredentials(ClientCredentials(k, Control)))
+		before := k.current.Leaf
+		if err := credential.Renew(t.Context(), k, call); err != nil || k.current.Leaf.Equal(before) {
 			t.Errorf("renewal at age %v: %v", age, err)
 		}
 	}

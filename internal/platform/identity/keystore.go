@@ -1,21 +1,28 @@
 package identity
 
 import (
-	"crypto/ecdsa"
-	"crypto/tls"
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 const (
 	fileKey      = "identity.key"
 	fileIdentity = "identity.pem"
+	damagedExt   = ".damaged" // appended to the names of corrupt files
 )
+
+// roleLayout has no separate bundle file, so joining a new authority is atomic.
+var roleLayout = credential.Layout{Key: fileKey, Cert: fileIdentity}
 
 // ErrNotJoined says that the keystore holds no identity yet.
 var ErrNotJoined = errors.New("this role has not joined yet: it has no identity")
@@ -40,43 +47,29 @@ func PutAside(tell func(error)) KeystoreOption {
 	return func(k *Keystore) { k.aside = tell }
 }
 
-// Keystore is what a joined role has on disk, in a folder of its own: its key
-// (made once, kept through renewals), and in one file, replaced as a whole,
-// its certificate followed by the authority's. It is safe for concurrent use
-// within one process; the role's own lock keeps other processes out.
+// Keystore holds the credential of a joined role. The key is generated once and survives renewals.
+// It is safe for concurrent use; the lock on the role's directory excludes other processes.
 type Keystore struct {
 	dir      string
 	now      func() time.Time
-	role     Role        // any when empty
-	aside    func(error) // nil has damaged files refused
+	role     Role        // empty accepts any
+	aside    func(error) // if nil, corrupt files are an error
 	sessions sessions
 
 	mu      sync.Mutex
-	key     *ecdsa.PrivateKey // nil until the first NewCSR
-	current *material         // nil until Install
+	key     credential.Key         // zero until the first NewCSR
+	current *credential.Credential // nil until the first Install
 }
 
-// material is one identity, never changed once it is published.
-type material struct {
-	id   ID
-	cert tls.Certificate // chain: leaf, then the authorities
-	leaf *x509.Certificate
-	// bundle holds the authorities that peers are checked against.
-	bundle []*x509.Certificate
-}
-
-// OpenKeystore opens the keystore in dir; an empty folder is one that has not
-// joined. Damaged files give an error that says what to do.
+// OpenKeystore opens or creates the keystore in dir.
 func OpenKeystore(dir string, opts ...KeystoreOption) (*Keystore, error) {
 	k := &Keystore{dir: dir, now: time.Now}
 	for _, o := range opts {
 		o(k)
 	}
 	err := k.load()
-	if d := new(damagedFile); k.aside != nil && errors.As(err, d) {
-		k.aside(fmt.Errorf("%s is damaged (%w): it and what goes with it were put aside as *%s", d.path, d.error, damagedExt))
-		k.key, k.current = nil, nil
-		err = errors.Join(putAside(filepath.Join(dir, fileKey)), putAside(filepath.Join(dir, fileIdentity)))
+	if errors.Is(err, credential.ErrInvalid) {
+		err = k.discardCorrupt(err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot open keystore in %s: %w", dir, err)
@@ -85,81 +78,53 @@ func OpenKeystore(dir string, opts ...KeystoreOption) (*Keystore, error) {
 }
 
 func (k *Keystore) load() error {
-	if err := privateFolder(k.dir); err != nil {
+	if err := makePrivateDir(k.dir); err != nil {
 		return err
 	}
-	keyPath, idPath := filepath.Join(k.dir, fileKey), filepath.Join(k.dir, fileIdentity)
-	content, err := readPrivate(keyPath)
-	if err != nil {
-		return err
-	}
-	if content != nil {
-		if k.key, err = parseKey(content); err != nil {
-			return damaged(keyPath, err)
+	content, err := credential.ReadPrivate(filepath.Join(k.dir, fileKey))
+	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(filepath.Join(k.dir, fileIdentity)); err != nil {
+			return fsutil.IgnoreNotExist(err)
 		}
+		return fmt.Errorf("%w: %s is missing", credential.ErrInvalid, fileKey)
 	}
-	if content, err = readPrivate(idPath); err != nil || content == nil {
+	if err != nil {
 		return err
 	}
-	if k.key == nil {
-		return damaged(idPath, fmt.Errorf("its key %s is missing", fileKey))
+	if k.key, err = credential.ParseKey(content); err != nil {
+		return fmt.Errorf("%w: %s: %w", credential.ErrInvalid, fileKey, err)
 	}
-	if k.current, err = newMaterial(content, k.key); err != nil {
-		return damaged(idPath, err)
+	if k.current, err = roleLayout.Read(k.dir); errors.Is(err, credential.ErrNone) {
+		return nil // an earlier join did not finish
 	}
-	return nil
+	return err
 }
 
-// damagedExt ends the names of files that were put aside.
-const damagedExt = ".damaged"
-
-type damagedFile struct {
-	path string
-	error
+// discardCorrupt renames the keystore's files if PutAside allows it.
+func (k *Keystore) discardCorrupt(cause error) (err error) {
+	if k.aside == nil {
+		return fmt.Errorf("%w: restore it from a backup, or remove %s and %s and join again with a new token",
+			cause, fileKey, fileIdentity)
+	}
+	k.aside(fmt.Errorf("%w: the files in %s were put aside as *%s", cause, k.dir, damagedExt))
+	k.key = credential.Key{}
+	for _, name := range []string{fileKey, fileIdentity} {
+		path := filepath.Join(k.dir, name)
+		err = errors.Join(err, fsutil.IgnoreNotExist(os.Rename(path, path+damagedExt)))
+	}
+	return err
 }
 
-func damaged(path string, err error) error { return damagedFile{path, err} }
-
-func (d damagedFile) Error() string {
-	return fmt.Sprintf("%s is damaged (%v): restore it from a backup, or remove %s and %s and join again with a new token", d.path, d.error, fileKey, fileIdentity)
+// makePrivateDir creates dir if necessary and restricts it to its owner.
+func makePrivateDir(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return os.Chmod(dir, 0o700)
 }
 
-func (d damagedFile) Unwrap() error { return d.error }
-
-// putAside renames a file, so that people can still look at it.
-func putAside(path string) error { return ignoreMissing(os.Rename(path, path+damagedExt)) }
-
-// newMaterial reads the identity file: leaf first, then the authorities.
-func newMaterial(content []byte, key *ecdsa.PrivateKey) (*material, error) {
-	certs, err := parseCerts(content)
-	if err != nil {
-		return nil, err
-	}
-	m := &material{leaf: certs[0], bundle: certs[1:]}
-	if !samePublicKey(m.leaf, key) {
-		return nil, errors.New("its certificate was made for another key")
-	}
-	for _, c := range m.bundle {
-		// A leaf among the roots would vouch for itself.
-		if !c.IsCA {
-			return nil, fmt.Errorf("%q in its bundle is no authority", c.Subject)
-		}
-	}
-	// Time is no part of this: an expired identity is still one.
-	peer, err := verifier{roots: m.bundle, now: m.leaf.NotBefore}.verify(certs)
-	if err != nil {
-		return nil, err
-	}
-	m.id = peer.ID
-	m.cert = tls.Certificate{PrivateKey: key, Leaf: m.leaf}
-	for _, c := range certs {
-		m.cert.Certificate = append(m.cert.Certificate, c.Raw)
-	}
-	return m, nil
-}
-
-// material is the newest identity, or ErrNotJoined.
-func (k *Keystore) material() (*material, error) {
+// Current returns the role's credential, even if it has expired, or ErrNotJoined.
+func (k *Keystore) Current() (*credential.Credential, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.current == nil {
@@ -168,128 +133,96 @@ func (k *Keystore) material() (*material, error) {
 	return k.current, nil
 }
 
-// Have says whether the role has joined: it has an identity, expired or not.
+// Have reports whether the role has joined.
 func (k *Keystore) Have() bool {
-	_, err := k.material()
+	_, err := k.Current()
 	return err == nil
 }
 
-// ID is the role's identity, or ErrNotJoined.
+// ID returns the role's identity, or ErrNotJoined.
 func (k *Keystore) ID() (ID, error) {
-	m, err := k.material()
+	c, err := k.Current()
 	if err != nil {
 		return ID{}, err
 	}
-	return m.id, nil
+	return ParseID(c.ID())
 }
 
-// Bundle is the authorities that peers are checked against, in PEM.
+// Bundle returns the trusted authorities as PEM.
 func (k *Keystore) Bundle() ([]byte, error) {
-	m, err := k.material()
+	c, err := k.Current()
 	if err != nil {
 		return nil, err
 	}
-	return encodeCerts(m.bundle...), nil
+	return credential.EncodeCerts(c.Bundle...), nil
 }
 
-// Fingerprint is that of the first authority, as a join token names it.
-func (k *Keystore) Fingerprint() (string, error) {
-	m, err := k.material()
-	if err != nil {
-		return "", err
-	}
-	return fingerprint(m.bundle[0]), nil
-}
-
-// NewCSR makes the request for a certificate. The key is made once, and on
-// disk before the request leaves: an answer that arrives after a crash, or a
-// second request by the same token, still fits it.
-func (k *Keystore) NewCSR() ([]byte, error) {
+// NewCSR returns a certificate request. A new key is persisted first, so that a join that is
+// repeated after a crash uses the key to which its token is already bound.
+func (k *Keystore) NewCSR() (_ []byte, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.key == nil {
-		key, encoded, err := newKey()
-		if err != nil {
+	if k.key.Private == nil {
+		if k.key, err = createKey(filepath.Join(k.dir, fileKey)); err != nil {
 			return nil, err
 		}
-		if err := writePrivate(filepath.Join(k.dir, fileKey), encoded); err != nil {
-			return nil, err
-		}
-		k.key = key
 	}
-	return newCSR(k.key)
+	return k.key.Request()
 }
 
-// Install keeps the certificate that was signed for this keystore's key, with
-// the authorities. What does not fit, or does not stand at this machine's
-// time, is refused and changes nothing.
+// createKey generates a key and returns it only after it is stored at path.
+func createKey(path string) (credential.Key, error) {
+	key, err := credential.NewKey()
+	if err == nil {
+		err = fsutil.WriteFile(path, key.PEM)
+	}
+	if err != nil {
+		return credential.Key{}, err
+	}
+	return key, nil
+}
+
+// Install stores a certificate and its authorities. It changes nothing unless the certificate is
+// currently valid and matches the keystore's key, role and previous identity.
 func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.key == nil {
-		return errors.New("cannot install certificate: this keystore has no key")
+	chain, certErr := credential.ParseCerts(certPEM)
+	bundle, bundleErr := credential.ParseCerts(bundlePEM)
+	if err := cmp.Or(certErr, bundleErr); err != nil {
+		return fmt.Errorf("cannot install certificate: %w", err)
 	}
-	certs, err := parseCerts(certPEM)
+	content := credential.EncodeCerts(append(chain[:1], bundle...)...)
+	c, err := roleLayout.Parse(credential.Files{Key: k.key.PEM, Cert: content})
+	if err == nil {
+		err = k.acceptLocked(c)
+	}
 	if err != nil {
 		return fmt.Errorf("cannot install certificate: %w", err)
 	}
-	bundle, err := parseCerts(bundlePEM)
-	if err != nil {
-		return fmt.Errorf("cannot install bundle: %w", err)
-	}
-	content := encodeCerts(append(certs[:1:1], bundle...)...)
-	m, err := newMaterial(content, k.key)
-	if err != nil {
-		return fmt.Errorf("cannot install certificate: %w", err)
-	}
-	if err := k.fitsLocked(m); err != nil {
-		return fmt.Errorf("cannot install certificate: %w", err)
-	}
-	if err := writePrivate(filepath.Join(k.dir, fileIdentity), content); err != nil {
+	if err := fsutil.WriteFile(filepath.Join(k.dir, fileIdentity), content); err != nil {
 		return err
 	}
-	k.current = m
-	// A resumed session would show the certificate that it began with.
-	k.sessions.forget()
+	k.current = c
+	k.sessions.forget() // a resumed session would keep using the old certificate
 	return nil
 }
 
-func (k *Keystore) fitsLocked(m *material) error {
-	if k.role != "" && m.id.Role != k.role {
-		return fmt.Errorf("%w: it is of %s, and this process has role %s: the token was for another role", ErrWrongRole, m.id, k.role)
+func (k *Keystore) acceptLocked(c *credential.Credential) error {
+	switch id, err := ParseID(c.ID()); {
+	case err != nil:
+		return err
+	case k.role != "" && id.Role != k.role:
+		return fmt.Errorf("%w: got %s, but this process is a %s: the token was for another role", credential.ErrWrongRole, id, k.role)
+	case k.current != nil && k.current.ID() != c.ID():
+		return fmt.Errorf("%w: got %s, but the keystore belongs to %s: use another directory", credential.ErrWrongRole, id, k.current.ID())
 	}
-	if k.current != nil && k.current.id != m.id {
-		return fmt.Errorf("%w: it is of %s, and this keystore is of %s: use another folder", ErrWrongRole, m.id, k.current.id)
-	}
-	return validNow(m, k.now())
+	return checkValidity(c.Leaf, k.now())
 }
 
-func validNow(m *material, now time.Time) error {
-	if now.Before(m.leaf.NotBefore) || now.After(m.leaf.NotAfter) {
-		return clockError("the certificate of "+m.id.String(), m.leaf, now)
+func checkValidity(cert *x509.Certificate, now time.Time) error {
+	if now.Before(cert.NotBefore) || now.After(cert.NotAfter) {
+		return &credential.ClockError{Cert: cert, Now: now}
 	}
 	return nil
-}
-
-// NotAfter is when the identity ends; zero when there is none.
-func (k *Keystore) NotAfter() time.Time {
-	m, err := k.material()
-	if err != nil {
-		return time.Time{}
-	}
-	return m.leaf.NotAfter
-}
-
-// RenewAt is when renewal is due, at one third of the lifetime; zero when
-// there is no identity.
-func (k *Keystore) RenewAt() time.Time {
-	m, err := k.material()
-	if err != nil {
-		return time.Time{}
-	}
-	return renewAt(m.leaf)
-}
-
-func renewAt(leaf *x509.Certificate) time.Time {
-	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) / 3)
 }

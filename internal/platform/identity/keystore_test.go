@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 func TestARoleThatDiedBetweenKeyAndCertificateJoinsAgainByTheSameToken(t *testing.T) {
@@ -35,7 +37,7 @@ func TestARoleThatDiedBetweenKeyAndCertificateJoinsAgainByTheSameToken(t *testin
 	if id, err := again.ID(); err != nil || id.String() != "spiffe://fairlead/host/h" || !again.Have() {
 		t.Errorf("%v, %v", id, err)
 	}
-	if got := must[string](t)(again.Fingerprint()); got != a.Fingerprint() {
+	if got := credential.Fingerprint(again.current.Bundle[0]); got != a.Fingerprint() {
 		t.Errorf("fingerprint %s, the authority's is %s", got, a.Fingerprint())
 	}
 	if got := must[[]byte](t)(again.Bundle()); string(got) != string(a.Bundle()) {
@@ -46,11 +48,11 @@ func TestARoleThatDiedBetweenKeyAndCertificateJoinsAgainByTheSameToken(t *testin
 
 func TestRenewalIsDueAtOneThirdOfTheLifetime(t *testing.T) {
 	k := newKeystore(t, time.Now)
-	if !k.NotAfter().IsZero() || !k.RenewAt().IsZero() {
+	if _, err := k.Current(); !errors.Is(err, ErrNotJoined) {
 		t.Error("times without an identity")
 	}
 	k = newRole(t, newAuthority(t, time.Now), Host, "h", time.Now)
-	if d := time.Until(k.RenewAt()); d > DefaultLifetime/3 || d < DefaultLifetime/3-time.Hour {
+	if d := time.Until(k.current.RenewAt()); d > DefaultLifetime/3 || d < DefaultLifetime/3-time.Hour {
 		t.Errorf("due in %v", d)
 	}
 }
@@ -78,11 +80,11 @@ func TestWhatDoesNotFitIsNotInstalledAndChangesNothing(t *testing.T) {
 			t.Errorf("%s: installed", name)
 		}
 	}
-	if k.current != before || must[*Keystore](t)(OpenKeystore(k.dir)).current.leaf.SerialNumber.Cmp(before.leaf.SerialNumber) != 0 {
+	if k.current != before || must[*Keystore](t)(OpenKeystore(k.dir)).current.Leaf.SerialNumber.Cmp(before.Leaf.SerialNumber) != 0 {
 		t.Error("a refused install changed something")
 	}
 	wrong := must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host)))
-	if err := a.Issue(wrong, ID{DefaultTrustDomain, Gateway, "g"}); !errors.Is(err, ErrWrongRole) {
+	if err := a.Issue(wrong, ID{DefaultTrustDomain, Gateway, "g"}); !errors.Is(err, credential.ErrWrongRole) {
 		t.Errorf("a host took a gateway's identity: %v", err)
 	}
 	if err := newKeystore(t, time.Now).Install(good, a.Bundle()); err == nil {
@@ -96,7 +98,7 @@ func TestAnAuthorityThatWasLostIsReplacedByJoiningAgain(t *testing.T) {
 	if err := next.Issue(k, must[ID](t)(k.ID())); err != nil {
 		t.Fatal(err)
 	}
-	if got := must[string](t)(k.Fingerprint()); got != next.Fingerprint() {
+	if got := credential.Fingerprint(k.current.Bundle[0]); got != next.Fingerprint() {
 		t.Error("the old authority stands")
 	}
 }
@@ -168,11 +170,11 @@ func TestARoleThatIsGivenItsIdentityAnewPutsADamagedOneAside(t *testing.T) {
 
 func anotherKey(t *testing.T) []byte {
 	t.Helper()
-	_, encoded, err := newKey()
+	key, err := credential.NewKey()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return encoded
+	return key.PEM
 }
 
 func truncateAfterFirst(path string) error {
@@ -192,7 +194,7 @@ func TestAnInterruptedWriteLeavesTheOldIdentity(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := must[*Keystore](t)(OpenKeystore(k.dir))
-	if !again.current.leaf.Equal(k.current.leaf) {
+	if !again.current.Leaf.Equal(k.current.Leaf) {
 		t.Error("another identity")
 	}
 }

@@ -1,42 +1,14 @@
 package identity
 
 import (
-	"crypto/tls"
-	"crypto/x509"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
-
-const operatorAPI = "fairlead.v1.ServiceAPIService/GetStatus"
-
-func TestAStandardClientKnowsControlByNameAndAddress(t *testing.T) {
-	p := startPlane(t, func(p *plane) {
-		if err := p.authority.Issue(p.control, ID{DefaultTrustDomain, Control, "a"}, WithHosts("control.example", "10.1.2.3", "::1", "")); err != nil {
-			t.Fatal(err)
-		}
-	})
-	dir, _ := operatorConfig(t, p)
-	cert := must[tls.Certificate](t)(tls.LoadX509KeyPair(filepath.Join(dir, OperatorCert), filepath.Join(dir, OperatorKey)))
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(must[[]byte](t)(os.ReadFile(filepath.Join(dir, OperatorCA))))
-	for name, ok := range map[string]bool{"localhost": true, "127.0.0.1": true, "::1": true, "control.example": true, "10.1.2.3": true, "other.example": false} {
-		c := httpClient(t, &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{cert}, ServerName: name}, true)
-		res, err := c.Get("https://" + p.addr + "/" + operatorAPI)
-		if (err == nil) != ok {
-			t.Errorf("%s: %v", name, err)
-		}
-		if err != nil {
-			continue
-		}
-		if err := res.Body.Close(); err != nil || res.StatusCode == http.StatusForbidden {
-			t.Errorf("%s: %s, %v", name, res.Status, err)
-		}
-	}
-}
 
 func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
 	c := newClock()
@@ -48,7 +20,7 @@ func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
 			t.Fatal(err)
 		}
 		checkPrivate(t, dir)
-		return must[*material](t)(readOperator(dir)).leaf.SerialNumber.String()
+		return must[*credential.Credential](t)(operatorLayout.Read(dir)).Leaf.SerialNumber.String()
 	}
 	first := write(a, "jane")
 	if write(a, "jane") != first {
@@ -70,7 +42,7 @@ func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, OperatorKey)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "start control to have it made") {
+	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "start control to create it") {
 		t.Errorf("without its key: %v", err)
 	}
 	if write(a, "joe") == fourth {
@@ -85,7 +57,7 @@ func TestAnExpiredOperatorCredentialIsNamedBeforeDialling(t *testing.T) {
 	if err := WriteOperatorCredential(newAuthority(t, c.now), dir, "jane"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "has expired 2 days ago") {
+	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "expired 2 days ago") {
 		t.Error(err)
 	}
 }

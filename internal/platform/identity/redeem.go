@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // TokenStore is where control keeps token records.
@@ -40,7 +42,7 @@ func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain
 	if err != nil {
 		return ID{}, err
 	}
-	csr, err := parseCSR(req.CSR)
+	csr, err := credential.ParseRequest(req.CSR)
 	if err != nil {
 		return ID{}, err
 	}

@@ -2,12 +2,20 @@ package identity
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
+
+// ErrRefused reports that an identity is revoked.
+var ErrRefused = errors.New("identity is refused")
 
 // Refusals is one process's set of revoked identities, as ROLE/NAME. The set only grows, so
 // copies from any source can be merged in any order, and a restored store cannot readmit an
@@ -20,13 +28,13 @@ type Refusals struct {
 	mu       sync.Mutex
 	refused  map[string]bool
 	watchers map[string]map[*func()]bool // callbacks by ROLE/NAME
-	changed  chan struct{}               // closed at the next change; nil if there is no waiter
+	changed  notify.Broadcast
 }
 
 // OpenRefusals loads the set from path, if the file exists, and persists additions there.
 func OpenRefusals(path string) (*Refusals, error) {
-	content, err := readPrivate(path)
-	if err != nil {
+	content, err := credential.ReadPrivate(path)
+	if fsutil.IgnoreNotExist(err) != nil {
 		return nil, err
 	}
 	var subjects []string
@@ -70,7 +78,7 @@ func (r *Refusals) Add(subjects []string) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode the revocation list: %w", err)
 	}
-	if err := writePrivate(r.path, content); err != nil {
+	if err := fsutil.WriteFile(r.path, content); err != nil {
 		return err
 	}
 	r.saved = len(all)
@@ -90,10 +98,7 @@ func (r *Refusals) insert(subjects []string) (callbacks []*func()) {
 		}
 		r.refused[subject] = true
 		callbacks = slices.AppendSeq(callbacks, maps.Keys(r.watchers[subject]))
-		if r.changed != nil {
-			close(r.changed)
-			r.changed = nil
-		}
+		r.changed.Notify()
 	}
 	return callbacks
 }
@@ -111,15 +116,12 @@ func (r *Refusals) UnrevokedName(role Role, name string) string {
 func (r *Refusals) List() (refused []string, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.changed == nil {
-		r.changed = make(chan struct{})
-	}
-	return slices.Sorted(maps.Keys(r.refused)), r.changed
+	return slices.Sorted(maps.Keys(r.refused)), r.changed.Wait()
 }
 
-// onRevoke calls disconnect if the peer is revoked before stop is called. Check for an earlier
+// OnRevoke calls disconnect if the peer is revoked before stop is called. Check for an earlier
 // revocation after registering, so that none is missed.
-func (r *Refusals) onRevoke(p Peer, disconnect func()) (stop func()) {
+func (r *Refusals) OnRevoke(p Peer, disconnect func()) (stop func()) {
 	if r == nil {
 		return func() {}
 	}
@@ -128,7 +130,7 @@ func (r *Refusals) onRevoke(p Peer, disconnect func()) (stop func()) {
 	if r.watchers == nil {
 		r.watchers = map[string]map[*func()]bool{}
 	}
-	ids := p.revocableIDs()
+	ids := p.RevocableIDs()
 	for _, id := range ids {
 		if r.watchers[id.subject()] == nil {
 			r.watchers[id.subject()] = map[*func()]bool{}
@@ -146,9 +148,9 @@ func (r *Refusals) onRevoke(p Peer, disconnect func()) (stop func()) {
 	}
 }
 
-// revocableIDs returns the identities whose revocation denies the peer. A host has the keys of
+// RevocableIDs returns the identities whose revocation denies the peer. A host has the keys of
 // its services, so their certificates are revoked with it.
-func (p Peer) revocableIDs() []ID {
+func (p Peer) RevocableIDs() []ID {
 	switch {
 	case p.Anonymous():
 		return nil

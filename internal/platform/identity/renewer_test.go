@@ -3,14 +3,12 @@ package identity
 import (
 	"context"
 	"errors"
-	"io"
-	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
-)
 
-func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+)
 
 // renewal runs a Renewer in virtual time for d, and gives the instants of its
 // calls since its beginning.
@@ -21,7 +19,7 @@ func renewal(t *testing.T, d time.Duration, call func(a *Authority, n int, csr [
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
 	begin := time.Now()
-	r := Renewer{Log: quiet(), Jitter: func(d time.Duration) time.Duration { return d }}
+	r := credential.Renewer{Jitter: func(d time.Duration) time.Duration { return d }}
 	err := r.Run(ctx, k, func(ctx context.Context, csr []byte) ([]byte, []byte, error) {
 		if _, ok := ctx.Deadline(); !ok {
 			t.Error("a call without a deadline")
@@ -46,7 +44,7 @@ func TestARenewerRenewsAtOneThirdOfEachLife(t *testing.T) {
 		if len(calls) != 10 {
 			t.Errorf("%d renewals in 101 days: %v", len(calls), calls)
 		}
-		if left := time.Until(k.NotAfter()); left < 20*24*time.Hour-time.Hour {
+		if left := time.Until(k.current.Leaf.NotAfter); left < 20*24*time.Hour-time.Hour {
 			t.Errorf("only %v are left", left)
 		}
 	})
@@ -67,12 +65,12 @@ func TestARenewerGoesOnTryingWithGrowingWaitsPastTheEndOfTheIdentity(t *testing.
 				t.Errorf("wait %d is %v, not %v", i, got, w)
 			}
 		}
-		if got := calls[101] - calls[100]; got != renewLastRetry {
+		if got := calls[101] - calls[100]; got != 10*time.Minute {
 			t.Errorf("later waits are %v", got)
 		}
 		last := calls[len(calls)-1]
-		if down || last < 40*24*time.Hour || time.Now().After(k.NotAfter()) {
-			t.Errorf("not renewed after the outage: last call at %v, until %v", last, k.NotAfter())
+		if down || last < 40*24*time.Hour || time.Now().After(k.current.Leaf.NotAfter) {
+			t.Errorf("not renewed after the outage: last call at %v, until %v", last, k.current.Leaf.NotAfter)
 		}
 	})
 }
@@ -87,7 +85,7 @@ func TestARenewerDoesNotSpinOnACertificateThatIsDueAtOnce(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)
 		defer cancel()
 		calls := 0
-		err := Renewer{Log: quiet()}.Run(ctx, k, func(_ context.Context, csr []byte) ([]byte, []byte, error) {
+		err := credential.Renewer{}.Run(ctx, k, func(_ context.Context, csr []byte) ([]byte, []byte, error) {
 			calls++
 			return signHost(&behind, csr)
 		})
@@ -98,22 +96,7 @@ func TestARenewerDoesNotSpinOnACertificateThatIsDueAtOnce(t *testing.T) {
 }
 
 func TestARenewerOfNothingSaysSo(t *testing.T) {
-	if err := (Renewer{}).Run(t.Context(), newKeystore(t, time.Now), nil); !errors.Is(err, ErrNotJoined) {
+	if err := (credential.Renewer{}).Run(t.Context(), newKeystore(t, time.Now), nil); !errors.Is(err, ErrNotJoined) {
 		t.Error(err)
-	}
-}
-
-func TestAWaitIsJittered(t *testing.T) {
-	r := Renewer{}.withDefaults()
-	seen := map[time.Duration]bool{}
-	for range 50 {
-		d := r.Jitter(time.Minute)
-		if d < 30*time.Second || d > time.Minute {
-			t.Errorf("%v", d)
-		}
-		seen[d] = true
-	}
-	if len(seen) < 10 {
-		t.Errorf("%d different waits of 50", len(seen))
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // SignOption adds to what a certificate says.
@@ -41,7 +43,7 @@ func (a *Authority) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, erro
 	if id.TrustDomain != a.opt.TrustDomain {
 		return nil, fmt.Errorf("cannot sign %s: this is the authority of trust domain %q", id, a.opt.TrustDomain)
 	}
-	csr, err := parseCSR(csrPEM)
+	csr, err := credential.ParseRequest(csrPEM)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
@@ -49,24 +51,24 @@ func (a *Authority) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, erro
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	// parseCSR lets no other kind of key through.
+	// credential.ParseRequest lets no other kind of key through.
 	cert, err := a.create(template, a.cert, csr.PublicKey.(*ecdsa.PublicKey))
 	if err != nil {
 		return nil, err
 	}
-	return encodeCerts(cert), nil
+	return credential.EncodeCerts(cert), nil
 }
 
 func (a *Authority) template(id ID, opts []SignOption) (*x509.Certificate, error) {
 	now := a.opt.Now()
 	if now.Before(a.cert.NotBefore) || !now.Before(a.cert.NotAfter) {
-		return nil, clockError("the authority's certificate", a.cert, now)
+		return nil, fmt.Errorf("invalid authority: %w", &credential.ClockError{Cert: a.cert, Now: now})
 	}
 	t := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: string(id.Role) + " " + id.Name},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: id.TrustDomain, Path: "/" + string(id.Role) + "/" + id.Name}},
-		NotBefore:             later(now.Add(-skew), a.cert.NotBefore),
-		NotAfter:              earlier(now.Add(a.opt.Lifetime), a.cert.NotAfter),
+		NotBefore:             slices.MaxFunc([]time.Time{now.Add(-credential.Backdate), a.cert.NotBefore}, time.Time.Compare),
+		NotAfter:              slices.MinFunc([]time.Time{now.Add(a.opt.Lifetime), a.cert.NotAfter}, time.Time.Compare),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
@@ -117,16 +119,35 @@ func (a *Authority) Issue(k *Keystore, id ID, opts ...SignOption) error {
 	return k.Install(cert, a.Bundle())
 }
 
-func earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
+// NewCredential generates a key and issues a certificate for it.
+func (a *Authority) NewCredential(id ID) (credential.Files, error) {
+	key, err := credential.NewKey()
+	if err != nil {
+		return credential.Files{}, err
 	}
-	return b
+	csr, err := key.Request()
+	if err != nil {
+		return credential.Files{}, err
+	}
+	cert, err := a.Sign(csr, id)
+	return credential.Files{Key: key.PEM, Cert: cert, Bundle: a.Bundle()}, err
 }
 
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
+// RefreshControl issues the control plane's own certificate if it is missing, due for renewal or
+// from another authority. host is the name or IP address on which the API listens.
+func (a *Authority) RefreshControl(k *Keystore, host string) error {
+	if c, err := k.Current(); err == nil && a.isFresh(c) {
+		return nil
 	}
-	return b
+	if net.ParseIP(host).IsUnspecified() {
+		host = ""
+	}
+	return a.Issue(k, ID{TrustDomain: a.TrustDomain(), Role: Control, Name: "control"}, WithHosts(host))
+}
+
+// Issued reports whether c belongs to this authority.
+func (a *Authority) Issued(c *credential.Credential) bool { return a.key.Matches(c.Bundle[0]) }
+
+func (a *Authority) isFresh(c *credential.Credential) bool {
+	return a.Issued(c) && a.opt.Now().Before(c.RenewAt())
 }

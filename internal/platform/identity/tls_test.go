@@ -3,41 +3,22 @@ package identity
 import (
 	"crypto/tls"
 	"errors"
+	"io"
+	"log/slog"
 	"net"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 )
 
-func TestAnExpiredIdentityMayRenewItselfAndThenDoItsWork(t *testing.T) {
-	p := startPlane(t, nil)
-	host := newRole(t, p.authority, Host, "h", time.Now)
-	p.serverNow.add(45 * 24 * time.Hour)
-	conn := dialGRPC(t, p.addr, ClientCredentials(host, Control))
-	const work = "fairlead.v1.HostControlService/Attach"
-	if _, err := callGRPC(t, conn, work); err == nil {
-		t.Error("an expired identity did work")
-	}
-	// The expired are not served among the roles.
-	if got, err := callGRPC(t, conn, procRenew); err != nil || !strings.HasPrefix(got, "connect ") {
-		t.Errorf("an expired identity could not renew, or as a role: %q, %v", got, err)
-	}
-	p.serverNow.add(-45 * 24 * time.Hour)
-	if err := p.authority.Issue(host, must[ID](t)(host.ID())); err != nil {
-		t.Fatal(err)
-	}
-	// The open connection shows the old certificate, a new one the new.
-	again := dialGRPC(t, p.addr, ClientCredentials(host, Control))
-	if _, err := callGRPC(t, again, work); err != nil {
-		t.Error(err)
-	}
-}
-
 func TestAPeerOfAForeignAuthorityIsRefusedByBothSides(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	other := newAuthority(t, time.Now)
 	stranger := newRole(t, other, Host, "h", time.Now)
-	if err := shakeOnce(p.addr, stranger.ClientTLS(Control)); !errors.Is(err, ErrForeign) {
+	if err := shakeOnce(p.addr, stranger.ClientTLS(Control)); !errors.Is(err, credential.ErrForeign) {
 		t.Errorf("the client took a foreign control for its own: %v", err)
 	}
 	careless := stranger.ClientTLS(Control)
@@ -49,15 +30,15 @@ func TestAPeerOfAForeignAuthorityIsRefusedByBothSides(t *testing.T) {
 }
 
 func TestAForeignAuthorityOfTheSameNamesCannotPassByItsOwnRoot(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	stranger := newRole(t, newAuthority(t, time.Now), Control, "a", time.Now)
 	// Its chain carries its own root, which must count for nothing.
-	if len(stranger.current.cert.Certificate) != 2 {
+	if len(stranger.current.TLS.Certificate) != 2 {
 		t.Fatal("the chain carries no root")
 	}
-	v := verifier{trustDomain: DefaultTrustDomain, roots: p.control.current.bundle, now: time.Now()}
-	_, err := v.verify(append(stranger.current.bundle[:0:0], stranger.current.leaf, stranger.current.bundle[0]))
-	if !errors.Is(err, ErrForeign) {
+	v := credential.Verifier{TrustDomain: DefaultTrustDomain, Roots: p.control.current.Bundle, Now: time.Now()}
+	err := v.VerifyChain(append(stranger.current.Bundle[:0:0], stranger.current.Leaf, stranger.current.Bundle[0]))
+	if !errors.Is(err, credential.ErrForeign) {
 		t.Error(err)
 	}
 }
@@ -65,8 +46,8 @@ func TestAForeignAuthorityOfTheSameNamesCannotPassByItsOwnRoot(t *testing.T) {
 func TestAPeerOfAnotherTrustDomainIsForeign(t *testing.T) {
 	a := newAuthority(t, time.Now)
 	k := newRole(t, a, Host, "h", time.Now)
-	v := verifier{trustDomain: "elsewhere", roots: k.current.bundle, now: time.Now()}
-	if _, err := v.verify(append(k.current.bundle[:0:0], k.current.leaf)); !errors.Is(err, ErrForeign) {
+	v := credential.Verifier{TrustDomain: "elsewhere", Roots: k.current.Bundle, Now: time.Now()}
+	if err := v.VerifyChain(append(k.current.Bundle[:0:0], k.current.Leaf)); !errors.Is(err, credential.ErrForeign) {
 		t.Error(err)
 	}
 	if _, err := a.Sign(must[[]byte](t)(k.NewCSR()), ID{"elsewhere", Host, "h"}); err == nil {
@@ -75,28 +56,28 @@ func TestAPeerOfAnotherTrustDomainIsForeign(t *testing.T) {
 }
 
 func TestAJoiningRoleTrustsOnlyTheAuthorityOfItsToken(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	if err := shakeOnce(p.addr, bootstrapTLS(newToken(t, p.authority), time.Now)); err != nil {
 		t.Error(err)
 	}
-	if err := shakeOnce(p.addr, bootstrapTLS(newToken(t, newAuthority(t, time.Now)), time.Now)); !errors.Is(err, ErrForeign) {
+	if err := shakeOnce(p.addr, bootstrapTLS(newToken(t, newAuthority(t, time.Now)), time.Now)); !errors.Is(err, credential.ErrForeign) {
 		t.Errorf("token of another installation: %v", err)
 	}
-	if err := shakeOnce(p.addr, bootstrapTLS(Token{}, time.Now)); !errors.Is(err, ErrForeign) {
+	if err := shakeOnce(p.addr, bootstrapTLS(Token{}, time.Now)); !errors.Is(err, credential.ErrForeign) {
 		t.Errorf("empty token: %v", err)
 	}
 	gateway := newRole(t, p.authority, Gateway, "g", time.Now)
-	addr := serveTLS(t, gateway.ServerTLS(ServerOptions{}))
-	if err := shakeOnce(addr, bootstrapTLS(newToken(t, p.authority), time.Now)); !errors.Is(err, ErrWrongRole) {
+	addr := serveTLS(t, gateway.ServerTLS(ServerOptions{}), io.Discard)
+	if err := shakeOnce(addr, bootstrapTLS(newToken(t, p.authority), time.Now)); !errors.Is(err, credential.ErrWrongRole) {
 		t.Errorf("a gateway passed for control: %v", err)
 	}
 }
 
 // serveTLS shakes hands with whoever comes, and says one byte.
-func serveTLS(t *testing.T, cfg *tls.Config) string {
+func serveTLS(t *testing.T, cfg *tls.Config, log io.Writer) string {
 	t.Helper()
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Split(ln, cfg)
+	roles, others := tlssplit.Splitter{Match: IsRole, Log: slog.New(slog.NewTextHandler(log, nil))}.Split(ln, cfg)
 	ended := make(chan struct{}, 2)
 	for _, half := range []net.Listener{roles, others} {
 		go func() {
@@ -123,7 +104,7 @@ func serveTLS(t *testing.T, cfg *tls.Config) string {
 }
 
 func TestAWrongClockIsNamedWithItsOffset(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
 		offset time.Duration
@@ -139,7 +120,7 @@ func TestAWrongClockIsNamedWithItsOffset(t *testing.T) {
 		host.now = wrong.now
 		for way, cfg := range map[string]*tls.Config{"joined": host.ClientTLS(Control), "joining": bootstrapTLS(newToken(t, p.authority), wrong.now)} {
 			err := shakeOnce(p.addr, cfg)
-			var clock *ClockError
+			var clock *credential.ClockError
 			if !errors.As(err, &clock) || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%s, %s: %v", name, way, err)
 			}
@@ -153,7 +134,7 @@ func TestAWrongClockIsNamedWithItsOffset(t *testing.T) {
 }
 
 func TestAServerNamesTheClockOfACertificateFromTheFuture(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	p.serverNow.add(-10 * 24 * time.Hour)
 	host := newRole(t, p.authority, Host, "h", time.Now)
 	if err := shakeOnce(p.addr, host.ClientTLS(Control)); err == nil {
@@ -174,15 +155,15 @@ func TestARenewedCertificateIsShownFromTheNextConnectionOn(t *testing.T) {
 		seen <- cs
 		return verify(cs)
 	}
-	addr := serveTLS(t, shaken)
+	addr := serveTLS(t, shaken, io.Discard)
 	shake := func(resumed bool) {
 		t.Helper()
 		if err := shakeOnce(addr, cfg); err != nil {
 			t.Fatal(err)
 		}
 		cs := <-seen
-		if cs.DidResume != resumed || !cs.PeerCertificates[0].Equal(host.current.leaf) {
-			t.Errorf("resumed %v; shown serial %v, newest %v", cs.DidResume, cs.PeerCertificates[0].SerialNumber, host.current.leaf.SerialNumber)
+		if cs.DidResume != resumed || !cs.PeerCertificates[0].Equal(host.current.Leaf) {
+			t.Errorf("resumed %v; shown serial %v, newest %v", cs.DidResume, cs.PeerCertificates[0].SerialNumber, host.current.Leaf.SerialNumber)
 		}
 	}
 	shake(false)
@@ -194,8 +175,8 @@ func TestARenewedCertificateIsShownFromTheNextConnectionOn(t *testing.T) {
 	}
 	shake(false)
 	conn := must[*tls.Conn](t)(tls.Dial("tcp", addr, httpOnly(host)))
-	if got := conn.ConnectionState().PeerCertificates[0]; !got.Equal(server.current.leaf) {
-		t.Errorf("the server shows serial %v, newest %v", got.SerialNumber, server.current.leaf.SerialNumber)
+	if got := conn.ConnectionState().PeerCertificates[0]; !got.Equal(server.current.Leaf) {
+		t.Errorf("the server shows serial %v, newest %v", got.SerialNumber, server.current.Leaf.SerialNumber)
 	}
 	<-seen
 	if err := conn.Close(); err != nil {
@@ -210,18 +191,18 @@ func httpOnly(k *Keystore) *tls.Config {
 }
 
 func TestARoleThatHasNotJoinedNeitherDialsNorServes(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	empty := newKeystore(t, time.Now)
 	if err := shakeOnce(p.addr, empty.ClientTLS(Control)); !errors.Is(err, ErrNotJoined) {
 		t.Error(err)
 	}
-	if err := shakeOnce(serveTLS(t, empty.ServerTLS(ServerOptions{})), bootstrapTLS(newToken(t, p.authority), time.Now)); err == nil {
+	if err := shakeOnce(serveTLS(t, empty.ServerTLS(ServerOptions{}), io.Discard), bootstrapTLS(newToken(t, p.authority), time.Now)); err == nil {
 		t.Error("served without an identity")
 	}
 }
 
 func TestOnlyTLS13IsSpoken(t *testing.T) {
-	p := startPlane(t, nil)
+	p := startPlane(t)
 	cfg := newRole(t, p.authority, Host, "h", time.Now).ClientTLS(Control)
 	cfg.MinVersion, cfg.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
 	if err := shakeOnce(p.addr, cfg); err == nil {

@@ -10,6 +10,8 @@ import (
 	"io"
 	"strings"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // DefaultTokenTTL is how long a join token is good for.
@@ -116,7 +118,7 @@ func (t Token) Matches(rec TokenRecord, now time.Time) error {
 		return ErrTokenInvalid
 	}
 	if now.After(rec.ExpiresAt) {
-		return fmt.Errorf("%w %s ago: create a new one", ErrTokenExpired, span(now.Sub(rec.ExpiresAt)))
+		return fmt.Errorf("%w %s ago: create a new one", ErrTokenExpired, credential.FormatAge(now.Sub(rec.ExpiresAt)))
 	}
 	return nil
 }

@@ -40,3 +40,17 @@ func TestSleep_StopsWhenContextIsDone(t *testing.T) {
 		}
 	})
 }
+
+func TestAWaitIsJittered(t *testing.T) {
+	seen := map[time.Duration]bool{}
+	for range 50 {
+		d := EqualJitter(time.Minute)
+		if d < 30*time.Second || d > time.Minute {
+			t.Errorf("%v", d)
+		}
+		seen[d] = true
+	}
+	if len(seen) < 10 {
+		t.Errorf("%d different waits of 50", len(seen))
+	}
+}

@@ -142,8 +142,6 @@ var (
 	ErrClosed   = errors.New("store is closed")
 	ErrFull     = errors.New("disk is full")
 	ErrReadOnly = errors.New("store is read-only")
-	ErrLocked   = errors.New("store is in use by another process")
-	ErrNewer    = errors.New("store was written by a newer program")
 	ErrInvalid  = errors.New("invalid request")
 	// ErrGone: the files that the store has open are no longer those at their
 	// paths, so that what it writes would be lost with the process. It is

@@ -18,9 +18,9 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
@@ -44,7 +44,7 @@ func onlyMethods(next http.Handler) http.Handler {
 		if len(list) == 0 {
 			hint = "paths are " + strings.Join(slices.Sorted(maps.Keys(known)), ", ")
 		}
-		identity.Refuse(w, r, errcode.New(errcode.NotFound, hint, "there is nothing at %q", r.URL.Path))
+		rpcauth.Refuse(w, r, errcode.New(errcode.NotFound, hint, "there is nothing at %q", r.URL.Path))
 	})
 }
 

@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -87,7 +88,7 @@ func newWorld(t *testing.T, st store.Store) *world {
 		Discovery:   &believed{}, Runtime: &believed{}, Views: noViews{},
 	}
 	w.configure(func(*Config) {})
-	srv := httptest.NewServer(identity.LocalMiddleware("ann", w))
+	srv := httptest.NewServer(rpcauth.LocalMiddleware("ann", w))
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	t.Cleanup(func() {
 		cancel()

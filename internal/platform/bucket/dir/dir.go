@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // A blob a/b lies at blobs/+a/=b: folders and files are marked, so that a and
@@ -94,7 +95,7 @@ func open(folder string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error
 	if err := clean(root, leftover); err != nil {
 		return nil, err
 	}
-	return root, syncFolder(root, ".")
+	return root, fsutil.SyncDirIn(root, ".")
 }
 
 // clean removes what dead processes have left in mid-write.
@@ -215,12 +216,4 @@ func classified(err error) error {
 		return fmt.Errorf("%w: %w", bucket.ErrFull, err)
 	}
 	return err
-}
-
-func syncFolder(root *os.Root, name string) error {
-	f, err := root.Open(name)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }

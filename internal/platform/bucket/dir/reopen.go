@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // errMoved: what was done was done in a folder that nobody will look into.
@@ -78,7 +80,7 @@ func makeInner(root *os.Root) (made bool, err error) {
 	if !made {
 		return false, nil
 	}
-	return true, syncFolder(root, ".")
+	return true, fsutil.SyncDirIn(root, ".")
 }
 
 // Health returns nil where the bucket can be written: a folder that was

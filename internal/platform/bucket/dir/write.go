@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // Put implements bucket.Bucket.
@@ -106,7 +107,7 @@ func (w writer) name(tmp, place string, ifAbsent bool) error {
 	if err != nil {
 		return err
 	}
-	return syncFolder(w.root, path.Dir(place))
+	return fsutil.SyncDirIn(w.root, path.Dir(place))
 }
 
 // makeFolders makes the folder and those above it, and syncs their names,
@@ -121,7 +122,7 @@ func (w writer) makeFolders(folder string) error {
 	if err := w.root.Mkdir(folder, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncFolder(w.root, path.Dir(folder))
+	return fsutil.SyncDirIn(w.root, path.Dir(folder))
 }
 
 // Delete implements bucket.Bucket. Folders stay, though they are empty: a Put
@@ -139,7 +140,7 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	}
 	err = root.Remove(place(name))
 	if err == nil {
-		err = syncFolder(root, path.Dir(place(name)))
+		err = fsutil.SyncDirIn(root, path.Dir(place(name)))
 	}
 	if err != nil && !errors.Is(missing(name, err), bucket.ErrNotFound) {
 		return fmt.Errorf("cannot delete blob %s: %w", name, err)

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -53,7 +54,7 @@ func isContent(err error) bool {
 // mayBeStale says that a read failed by its connection, so that another
 // connection may do better.
 func mayBeStale(err error) bool {
-	for _, known := range []error{pgx.ErrNoRows, store.ErrTooOld, store.ErrNewer} {
+	for _, known := range []error{pgx.ErrNoRows, store.ErrTooOld, dataformat.ErrIncompatible} {
 		if errors.Is(err, known) {
 			return false
 		}

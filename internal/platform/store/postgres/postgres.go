@@ -126,7 +126,7 @@ type Store struct {
 var _ store.Store = (*Store)(nil)
 
 // Open opens the store in the database, or makes it. Its errors wrap
-// store.ErrNewer (nothing was changed), ErrReadOnly or ErrFull where they apply.
+// dataformat.ErrIncompatible (nothing was changed), ErrReadOnly or ErrFull where they apply.
 func Open(ctx context.Context, o Options) (*Store, error) {
 	o = o.withDefaults()
 	config, err := parse(o)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 )
@@ -86,11 +87,11 @@ func TestASchemaNewerThanTheProgramIsRefusedAndNothingChanges(t *testing.T) {
 	conn := raw(t, o.URL)
 	rawExec(t, conn, "UPDATE "+o.Schema+".head SET schema_version = 99")
 	_, err := Open(within(t), o)
-	if !errors.Is(err, store.ErrNewer) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "up to 1") {
+	if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 2") {
 		t.Fatalf("got %v", err)
 	}
 	// One that was open before the upgrade writes nothing more.
-	if a := <-applying(within(t), s, writing("a")); !errors.Is(a.err, store.ErrNewer) {
+	if a := <-applying(within(t), s, writing("a")); !errors.Is(a.err, dataformat.ErrIncompatible) {
 		t.Fatalf("got %v", a.err)
 	}
 	if n := count(t, conn, "SELECT count(*) FROM "+o.Schema+".documents"); n != 0 {
@@ -225,5 +226,18 @@ func TestAnOperatorReadsTheDocumentsWithPsql(t *testing.T) {
 	query := "SELECT body->>'name' FROM " + pgx.Identifier{o.Schema, "documents"}.Sanitize() + " WHERE kind = 'thing'"
 	if err := raw(t, o.URL).QueryRow(within(t), query).Scan(&name); err != nil || name != "a" {
 		t.Fatalf("got %q, %v", name, err)
+	}
+}
+
+func TestOpen_RejectsOlderFormat(t *testing.T) {
+	o := fresh(t)
+	mustOpen(t, o)
+	conn := raw(t, o.URL)
+	rawExec(t, conn, "UPDATE "+o.Schema+".head SET schema_version = 1")
+	if _, err := Open(within(t), o); !errors.Is(err, dataformat.ErrIncompatible) {
+		t.Fatalf("Open = %v, want ErrIncompatible", err)
+	}
+	if n := count(t, conn, "SELECT schema_version FROM "+o.Schema+".head"); n != 1 {
+		t.Fatalf("the version changed to %d", n)
 	}
 }

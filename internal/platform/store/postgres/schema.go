@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 )
 
 // head is what the schema says of itself.
@@ -31,8 +31,8 @@ func (s *Store) readHead(ctx context.Context, conn *pgx.Conn) (head, error) {
 // recognise says whether h is of a schema that this program knows, and of the
 // store that was opened.
 func (s *Store) recognise(h head) error {
-	if h.version > schemaVersion {
-		return fmt.Errorf("%w: its schema has version %d, this program knows up to %d; nothing was changed: run the newer program, or restore a copy from before the upgrade", store.ErrNewer, h.version, schemaVersion)
+	if err := dataformat.Check(h.version); err != nil {
+		return err
 	}
 	if s.incarnation != "" && h.incarnation != s.incarnation {
 		return fmt.Errorf("the database was exchanged for another one, of incarnation %s: start again to use it", h.incarnation)
@@ -107,7 +107,7 @@ func (s *Store) create(ctx context.Context, conn *pgx.Conn) (err error) {
 	}
 	var b [16]byte
 	rand.Read(b[:]) // never fails, by its contract
-	if _, err := tx.Exec(ctx, s.queries.firstHead, schemaVersion, hex.EncodeToString(b[:])); err != nil {
+	if _, err := tx.Exec(ctx, s.queries.firstHead, dataformat.Version, hex.EncodeToString(b[:])); err != nil {
 		return err
 	}
 	return tx.Commit(ctx)

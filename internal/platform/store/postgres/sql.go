@@ -7,9 +7,6 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// schemaVersion is kept in head.
-const schemaVersion = 1
-
 // schemaTables makes the tables. Names sort by their bytes, whatever the
 // database's own order. A body has the type json, which keeps it byte for byte.
 const schemaTables = `

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 )
@@ -37,7 +38,7 @@ func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Comm
 		switch {
 		case err == nil && len(commits) > 0:
 			return commits, nil
-		case errors.Is(err, store.ErrTooOld), errors.Is(err, store.ErrClosed), errors.Is(err, store.ErrNewer):
+		case errors.Is(err, store.ErrTooOld), errors.Is(err, store.ErrClosed), errors.Is(err, dataformat.ErrIncompatible):
 			return nil, err
 		case !pause.wait(ctx):
 			return nil, ctx.Err()

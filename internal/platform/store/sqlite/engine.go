@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -13,15 +14,11 @@ import (
 
 	driver "modernc.org/sqlite"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 )
 
-const (
-	// schemaVersion is kept in PRAGMA user_version.
-	schemaVersion = 1
-	// applicationID is "Fair" in ASCII, kept in PRAGMA application_id.
-	applicationID = 0x46616972
-)
+// applicationID is "Fair" in ASCII, kept in PRAGMA application_id.
+const applicationID = 0x46616972
 
 const schema = `
 CREATE TABLE head (
@@ -76,7 +73,7 @@ type engine struct {
 
 // openEngine opens the connections and makes the schema where there is none.
 // The file must exist: it is never made again under a name that it has lost.
-// It opens for writing only after it has seen that the schema is not newer.
+// It opens for writing only after it has seen that the schema is supported.
 func openEngine(o Options) (*engine, position, error) {
 	e, p, err := connect(o)
 	if err != nil {
@@ -121,6 +118,21 @@ func dsn(path string, settings ...string) string {
 	return u.String()
 }
 
+// CheckFormat checks the version in the header of the database file, which must not be open in this
+// process. Unlike Open, it creates no lock or WAL files. It leaves all other problems to Open.
+func CheckFormat(path string) error {
+	var header [72]byte // https://sqlite.org/fileformat.html#the_database_header
+	f, err := os.Open(path)
+	if err == nil {
+		defer f.Close()
+		_, err = f.ReadAt(header[:], 0)
+	}
+	if err == nil && binary.BigEndian.Uint32(header[68:]) == applicationID {
+		return dataformat.Check(int(binary.BigEndian.Uint32(header[60:])))
+	}
+	return nil
+}
+
 // checkVersion looks at the schema through a connection that cannot write.
 func checkVersion(ctx context.Context, path string) error {
 	if st, err := os.Stat(path); err != nil || st.Size() == 0 {
@@ -140,10 +152,10 @@ func checkVersion(ctx context.Context, path string) error {
 	if tables > 0 && application != applicationID {
 		return fmt.Errorf("the file is a database of another program (application id %d): name another path", application)
 	}
-	if version > schemaVersion {
-		return fmt.Errorf("%w: its schema has version %d, this program knows up to %d; nothing was changed: run the newer program, or restore a copy from before the upgrade", store.ErrNewer, version, schemaVersion)
+	if version == 0 {
+		return nil // the schema has not been created yet
 	}
-	return nil
+	return dataformat.Check(version)
 }
 
 func (e *engine) openWriter(ctx context.Context, o Options) error {
@@ -184,7 +196,7 @@ func (e *engine) create(ctx context.Context) error {
 		schema,
 		fmt.Sprintf("INSERT INTO head VALUES (1, '%s', 0, 0, 0, 0)", hex.EncodeToString(b[:])),
 		fmt.Sprintf("PRAGMA application_id = %d", applicationID),
-		fmt.Sprintf("PRAGMA user_version = %d", schemaVersion),
+		fmt.Sprintf("PRAGMA user_version = %d", dataformat.Version),
 		"COMMIT",
 	} {
 		if err := e.exec(ctx, q); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -52,7 +53,6 @@ func (f *heldFiles) take() error {
 		own[file.Name()] = st
 	}
 	f.database, f.own = database, own
-	writeHolder(f.lock)
 	return nil
 }
 
@@ -66,7 +66,7 @@ func lockDatabase(f *os.File) error {
 	lock := unix.Flock_t{Type: unix.F_WRLCK, Whence: unix.SEEK_SET, Start: lockByte, Len: 1}
 	err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &lock)
 	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
-		return fmt.Errorf("%w, whose lock file was removed: stop that process first, or name another folder", store.ErrLocked)
+		return fmt.Errorf("%w, whose lock file was removed: stop that process first, or name another folder", fsutil.ErrLocked)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot lock %s: %w", f.Name(), err)

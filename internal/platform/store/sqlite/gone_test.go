@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -169,8 +170,8 @@ func TestASecondProcessIsRefusedAlsoWhereTheLockFileWasRemoved(t *testing.T) {
 	}
 	for range 2 {
 		_, err := Open(Options{Path: path})
-		if !errors.Is(err, store.ErrLocked) || !strings.Contains(err.Error(), "lock file was removed") {
-			t.Fatalf("got %v, want %v", err, store.ErrLocked)
+		if !errors.Is(err, fsutil.ErrLocked) || !strings.Contains(err.Error(), "lock file was removed") {
+			t.Fatalf("got %v, want %v", err, fsutil.ErrLocked)
 		}
 	}
 	if err := child.Process.Kill(); err != nil {

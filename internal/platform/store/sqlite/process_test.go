@@ -14,7 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 func TestASecondProcessOnTheSameFileIsRefusedAtOnce(t *testing.T) {
@@ -29,7 +30,7 @@ func TestASecondProcessOnTheSameFileIsRefusedAtOnce(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
 			_, err := Open(Options{Path: path})
-			if !errors.Is(err, store.ErrLocked) || !strings.Contains(err.Error(), fmt.Sprintf("pid %d", child.Process.Pid)) {
+			if !errors.Is(err, fsutil.ErrLocked) || !strings.Contains(err.Error(), fmt.Sprintf("pid %d", child.Process.Pid)) {
 				t.Fatalf("%s: got %v, want it refused naming pid %d", state, err, child.Process.Pid)
 			}
 			if took := time.Since(start); took > 2*time.Second {
@@ -186,7 +187,7 @@ func TestASchemaNewerThanTheProgramIsRefusedAndNothingChanges(t *testing.T) {
 			t.Fatalf("%s: the log is there: %t", name, logged)
 		}
 		_, err := Open(Options{Path: p, Ballast: 1 << 20})
-		if !errors.Is(err, store.ErrNewer) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "up to 1") {
+		if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 2") {
 			t.Fatalf("%s: got %v", name, err)
 		}
 		after := files(t, p)

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
@@ -110,8 +111,8 @@ type Store struct {
 
 var _ store.Store = (*Store)(nil)
 
-// Open opens the database, or makes it. Its errors wrap store.ErrLocked (another
-// process has it), ErrNewer (nothing was changed), ErrReadOnly or ErrFull where they apply.
+// Open opens the database, or makes it. Its errors wrap fsutil.ErrLocked (another
+// process has it), dataformat.ErrIncompatible (nothing was changed), ErrReadOnly or ErrFull where they apply.
 func Open(o Options) (*Store, error) {
 	o = o.withDefaults()
 	s, err := open(o)
@@ -130,9 +131,9 @@ func open(o Options) (_ *Store, err error) {
 	if err := prepareFolder(o.Path); err != nil {
 		return nil, err
 	}
-	lock, err := takeLock(o.Path + ".lock")
+	lock, err := fsutil.LockPIDFile(o.Path + ".lock")
 	if err != nil {
-		return nil, err
+		return nil, classified(err)
 	}
 	s := &Store{
 		options: o, files: &heldFiles{path: o.Path, lock: lock},

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -134,7 +135,7 @@ func testHandles(t *testing.T, h Harness) {
 	v := one.must(put("a", 0, `1`))
 	if !h.Shared {
 		_, err := h.Second(t)
-		wantError(t, err, store.ErrLocked)
+		wantError(t, err, fsutil.ErrLocked)
 		one.must(put("a", v, `2`))
 		return
 	}

@@ -1,6 +1,6 @@
 //go:build integration
 
-package identity
+package rpcauth
 
 import (
 	"os/exec"
@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 func TestCurlCanUseTheOperatorCredential(t *testing.T) {
@@ -17,7 +19,7 @@ func TestCurlCanUseTheOperatorCredential(t *testing.T) {
 	for _, host := range []string{"localhost", "127.0.0.1"} {
 		args := []string{
 			"--silent", "--show-error", "--fail-with-body", "--max-time", "20", "-H", "Content-Type: application/json", "-d", `"x"`,
-			"--cacert", filepath.Join(dir, OperatorCA), "--cert", filepath.Join(dir, OperatorCert), "--key", filepath.Join(dir, OperatorKey),
+			"--cacert", filepath.Join(dir, identity.OperatorCA), "--cert", filepath.Join(dir, identity.OperatorCert), "--key", filepath.Join(dir, identity.OperatorKey),
 		}
 		url := "https://" + host + ":" + port + "/" + operatorAPI
 		for _, version := range []string{"--http1.1", "--http2"} {
@@ -28,7 +30,7 @@ func TestCurlCanUseTheOperatorCredential(t *testing.T) {
 		}
 	}
 	url := "https://" + p.addr + "/" + operatorAPI
-	out, err := exec.Command("curl", "--silent", "--cacert", filepath.Join(dir, OperatorCA), "-H", "Content-Type: application/json", "-d", `"x"`, url).CombinedOutput()
+	out, err := exec.Command("curl", "--silent", "--cacert", filepath.Join(dir, identity.OperatorCA), "-H", "Content-Type: application/json", "-d", `"x"`, url).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), `"code":"unauthenticated"`) {
 		t.Errorf("curl without a certificate: %s, %v", out, err)
 	}

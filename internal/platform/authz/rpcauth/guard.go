@@ -1,4 +1,4 @@
-package identity
+package rpcauth
 
 import (
 	"context"
@@ -12,7 +12,10 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
+
+var errNoTLS = errors.New("the connection does not use TLS")
 
 // Guard asks [May] before every call on one socket, and puts the [Peer] into
 // the context of what it lets through.
@@ -21,7 +24,7 @@ type Guard struct {
 	// Now is time.Now when nil. A connection can outlive its certificate.
 	Now func() time.Time
 	// Revoked is checked on every call. It may be nil.
-	Revoked *Refusals
+	Revoked *identity.Refusals
 }
 
 // LocalMiddleware is the guard of a handler on a UNIX socket: its peer is
@@ -29,7 +32,7 @@ type Guard struct {
 func LocalMiddleware(name string, next http.Handler) http.Handler {
 	guard := Guard{Socket: SocketLocal}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		guard.serve(w, r, LocalOperator(name), next)
+		guard.serve(w, r, identity.LocalOperator(name), next)
 	})
 }
 
@@ -46,12 +49,12 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 			return
 		}
 		guard := g
-		p, err := PeerAt(*r.TLS, g.now())
-		if principal := r.Header.Get(PrincipalHeader); principal != "" && p.Who() == Who(Control) {
+		p, err := identity.PeerAt(*r.TLS, g.now())
+		if principal := r.Header.Get(PrincipalHeader); principal != "" && whoIs(p) == Who(identity.Control) {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.
-			p, guard.Revoked = Peer{}, nil
-			p.ID, err = ParseID(principal)
+			p, guard.Revoked = identity.Peer{}, nil
+			p.ID, err = identity.ParseID(principal)
 		}
 		if err != nil {
 			Refuse(w, r, errcode.Wrap(errcode.Unauthenticated, "", err))
@@ -61,16 +64,16 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 	})
 }
 
-func (g Guard) serve(w http.ResponseWriter, r *http.Request, p Peer, next http.Handler) {
+func (g Guard) serve(w http.ResponseWriter, r *http.Request, p identity.Peer, next http.Handler) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	stop := g.Revoked.onRevoke(p, cancel)
+	stop := g.Revoked.OnRevoke(p, cancel)
 	defer stop()
 	if err := g.check(r.URL.Path, p); err != nil {
 		Refuse(w, r, err)
 		return
 	}
-	next.ServeHTTP(w, r.WithContext(ContextWithPeer(ctx, p)))
+	next.ServeHTTP(w, r.WithContext(identity.ContextWithPeer(ctx, p)))
 }
 
 // Refuse answers a request with an error in the request's own protocol:
@@ -122,28 +125,28 @@ func (g Guard) admit(ctx context.Context, procedure string) (context.Context, er
 	if err := g.check(procedure, p); err != nil {
 		return nil, err
 	}
-	return ContextWithPeer(ctx, p), nil
+	return identity.ContextWithPeer(ctx, p), nil
 }
 
-func (g Guard) grpcPeer(ctx context.Context) (Peer, error) {
+func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 	remote, ok := peer.FromContext(ctx)
 	if !ok {
-		return Peer{}, errNotShaken
+		return identity.Peer{}, errNoTLS
 	}
 	info, ok := remote.AuthInfo.(credentials.TLSInfo)
 	if !ok {
-		return Peer{}, errNotShaken
+		return identity.Peer{}, errNoTLS
 	}
-	return PeerAt(info.State, g.now())
+	return identity.PeerAt(info.State, g.now())
 }
 
 // check gives the refusal its code: who is not known is told so, and who asks
 // for what nobody may call learns what there is.
-func (g Guard) check(procedure string, p Peer) error {
-	for _, id := range p.revocableIDs() {
+func (g Guard) check(procedure string, p identity.Peer) error {
+	for _, id := range p.RevocableIDs() {
 		if g.Revoked.Refused(id) {
 			const hint = "revocation is permanent: use a new name; see `fairlead identity list`"
-			return errcode.New(errcode.Forbidden, hint, "%w: %s was revoked", ErrRefused, id)
+			return errcode.New(errcode.Forbidden, hint, "%w: %s was revoked", identity.ErrRefused, id)
 		}
 	}
 	err := May(g.Socket, procedure, p)

@@ -1,4 +1,4 @@
-package identity
+package rpcauth
 
 import (
 	"crypto/tls"
@@ -7,30 +7,32 @@ import (
 	"net/http/httptest"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 func TestGuard_OnlyControlMayForwardAPrincipal(t *testing.T) {
 	authority := newAuthority(t, time.Now)
 	const operator, caller = "spiffe://fairlead/operator/other", "spiffe://fairlead/caller/other"
 	for _, tc := range []struct {
-		role   Role
+		role   identity.Role
 		header string
 		want   string // principal passed to the handler; empty if the request is denied
 	}{
-		{Control, operator, "other"},
-		{Control, caller, ""},
-		{Control, "malformed", ""},
-		{Control, "", ""},
-		{Operator, operator, "self"},
-		{Caller, operator, ""},
+		{identity.Control, operator, "other"},
+		{identity.Control, caller, ""},
+		{identity.Control, "malformed", ""},
+		{identity.Control, "", ""},
+		{identity.Operator, operator, "self"},
+		{identity.Caller, operator, ""},
 	} {
-		leaf := newRole(t, authority, tc.role, "self", time.Now).current.leaf
+		leaf := leafOf(t, newRole(t, authority, tc.role, "self", time.Now))
 		r := httptest.NewRequest(http.MethodPost, "/fairlead.v1.ServiceAPIService/ScaleService", nil)
 		r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf}}
 		r.Header.Set(PrincipalHeader, tc.header)
 		got := ""
 		handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			got = PeerFromContext(r.Context()).ID.Name
+			got = identity.PeerFromContext(r.Context()).ID.Name
 		})
 		Guard{Socket: SocketControl}.HTTP(handler).ServeHTTP(httptest.NewRecorder(), r)
 		if got != tc.want {

@@ -1,77 +1,26 @@
-package identity
+package tlssplit
 
 import (
 	"crypto/tls"
 	"io"
 	"net"
-	"net/http"
-	"strings"
+	"path/filepath"
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
+	"go.uber.org/goleak"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
-
-func operatorConfig(t *testing.T, p *plane) (dir string, cfg *tls.Config) {
-	t.Helper()
-	dir = t.TempDir()
-	if err := WriteOperatorCredential(p.authority, dir, "jane"); err != nil {
-		t.Fatal(err)
-	}
-	return dir, must[*tls.Config](t)(OperatorTLS(dir))
-}
-
-func TestOnePortServesStreamsOfRolesAndTheOperatorAPI(t *testing.T) {
-	p := startPlane(t, nil)
-	const who = "spiffe://fairlead/operator/jane"
-
-	host := dialGRPC(t, p.addr, ClientCredentials(newRole(t, p.authority, Host, "h1", time.Now), Control))
-	for procedure, want := range map[string]string{
-		"fairlead.v1.HostControlService/Session": "grpc-go spiffe://fairlead/host/h1",
-		procRenew:                                "grpc-go unary spiffe://fairlead/host/h1",
-	} {
-		if got, err := callGRPC(t, host, procedure); err != nil || got != want {
-			t.Errorf("host calling %s: %q, %v; want %q", procedure, got, err, want)
-		}
-	}
-
-	_, cfg := operatorConfig(t, p)
-	const api = "fairlead.v1.ServiceAPIService/GetStatus"
-	h1, h2 := httpClient(t, cfg.Clone(), false), httpClient(t, cfg.Clone(), true)
-	for name, call := range map[string]func() (string, error){
-		"HTTP/1.1": func() (string, error) { return callConnect(t, h1, p.addr, api, connect.WithProtoJSON()) },
-		"HTTP/2.0": func() (string, error) { return callConnect(t, h2, p.addr, api, connect.WithGRPC()) },
-	} {
-		if got, err := call(); err != nil || got != "connect "+name+" "+who {
-			t.Errorf("operator by %s: %q, %v", name, got, err)
-		}
-	}
-	res := must[*http.Response](t)(h1.Post("https://"+p.addr+"/"+api, "application/json", strings.NewReader(`"x"`)))
-	body := must[[]byte](t)(io.ReadAll(res.Body))
-	if err := res.Body.Close(); err != nil || string(body) != `"connect HTTP/1.1 `+who+`"` {
-		t.Errorf("operator by plain JSON: %s, %v", body, err)
-	}
-
-	operator := dialGRPC(t, p.addr, ClientCredentials(&Keystore{now: time.Now, current: operatorMaterial(t, p)}, Control))
-	if got, err := callGRPC(t, operator, api); err != nil || got != "connect HTTP/2.0 "+who {
-		t.Errorf("operator by grpc-go: %q, %v", got, err)
-	}
-}
-
-func operatorMaterial(t *testing.T, p *plane) *material {
-	t.Helper()
-	dir, _ := operatorConfig(t, p)
-	return must[*material](t)(readOperator(dir))
-}
 
 func TestAClientThatNeverShakesDelaysNobodyAndIsDropped(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	k := newRole(t, a, Control, "a", time.Now)
+	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{HandshakeTimeout: 2 * time.Second}.Split(ln, k.ServerTLS(ServerOptions{}))
+	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: 2 * time.Second}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	silent := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
-	host := newRole(t, a, Host, "h", time.Now)
-	cfg := host.ClientTLS(Control)
+	host := newRole(t, a, identity.Host, "h", time.Now)
+	cfg := host.ClientTLS(identity.Control)
 	cfg.NextProtos = []string{"h2"}
 	conn := must[*tls.Conn](t)(tls.Dial("tcp", ln.Addr().String(), cfg))
 	got := must[net.Conn](t)(roles.Accept())
@@ -93,9 +42,9 @@ func TestAClientThatNeverShakesDelaysNobodyAndIsDropped(t *testing.T) {
 
 func TestAHalfThatIsClosedLeavesTheOtherServing(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	k := newRole(t, a, Control, "a", time.Now)
+	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Split(ln, k.ServerTLS(ServerOptions{}))
+	roles, others := Splitter{Match: identity.IsRole}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	if err := roles.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -114,9 +63,9 @@ func TestAHalfThatIsClosedLeavesTheOtherServing(t *testing.T) {
 
 func TestConnectionsThatSayNothingKeepNobodyOut(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	k := newRole(t, a, Control, "a", time.Now)
+	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{HandshakeTimeout: time.Hour, InFlight: 2}.Split(ln, k.ServerTLS(ServerOptions{}))
+	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Hour, InFlight: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for i := range 6 {
 		conn := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
@@ -146,9 +95,9 @@ func TestConnectionsThatSayNothingKeepNobodyOut(t *testing.T) {
 
 func TestHandshakesInFlightAreBoundedAndThoseWhoWaitAreServed(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	k := newRole(t, a, Control, "a", time.Now)
+	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{HandshakeTimeout: time.Second, InFlight: 2}.Split(ln, k.ServerTLS(ServerOptions{}))
+	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Second, InFlight: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for range 5 {
 		closers = append(closers, must[net.Conn](t)(net.Dial("tcp", ln.Addr().String())))
@@ -173,4 +122,41 @@ func TestHandshakesInFlightAreBoundedAndThoseWhoWaitAreServed(t *testing.T) {
 			t.Log("closing:", err)
 		}
 	}
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func must[T any](t *testing.T) func(T, error) T {
+	return func(v T, err error) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+func newAuthority(t *testing.T, now func() time.Time) *identity.Authority {
+	t.Helper()
+	a := must[*identity.Authority](t)(identity.OpenAuthority(filepath.Join(t.TempDir(), "authority"), identity.AuthorityOptions{Now: now}))
+	t.Cleanup(func() {
+		if err := a.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return a
+}
+
+func newKeystore(t *testing.T, now func() time.Time) *identity.Keystore {
+	t.Helper()
+	return must[*identity.Keystore](t)(identity.OpenKeystore(filepath.Join(t.TempDir(), "keys"), identity.WithClock(now)))
+}
+
+func newRole(t *testing.T, a *identity.Authority, role identity.Role, name string, now func() time.Time) *identity.Keystore {
+	t.Helper()
+	k := newKeystore(t, now)
+	if err := a.Issue(k, identity.ID{TrustDomain: a.TrustDomain(), Role: role, Name: name}); err != nil {
+		t.Fatal(err)
+	}
+	return k
 }

@@ -1,8 +1,8 @@
-package identity
+package rpcauth
 
 import (
 	"context"
-	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"net"
 	"strings"
@@ -17,6 +17,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 )
 
@@ -44,29 +45,29 @@ func procedures() map[string][]string {
 // :: socket, who → services or procedures
 var allowed = map[Socket]map[Who]string{
 	SocketControl: {
-		Nobody:        "IdentityService/Join",
-		Expired:       "IdentityService/Renew",
-		Who(Control):  "",
-		Who(Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/FollowRefusals IdentityService/Renew",
-		Who(Prober):   "ProbeService IdentityService/Renew",
-		Who(Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
-		Who(Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Who(Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Who(Gateway):  "ViewService IdentityService/FollowRefusals SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
-		Who(Host):     "HostControlService IdentityService/IssueService IdentityService/Renew",
-		Who(Operator): "ServiceAPIService AdminAPIService DiscoveryAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Nobody:                 "IdentityService/Join",
+		Expired:                "IdentityService/Renew",
+		Who(identity.Control):  "",
+		Who(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/FollowRefusals IdentityService/Renew",
+		Who(identity.Prober):   "ProbeService IdentityService/Renew",
+		Who(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
+		Who(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
+		Who(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
+		Who(identity.Gateway):  "ViewService IdentityService/FollowRefusals SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
+		Who(identity.Host):     "HostControlService IdentityService/IssueService IdentityService/Renew",
+		Who(identity.Operator): "ServiceAPIService AdminAPIService DiscoveryAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayPoll: {
-		Nobody: "", Expired: "", Who(Control): "", Who(Relay): "", Who(Prober): "", Who(Agent): "",
-		Who(Gateway): "", Who(Operator): "", Who(Host): "PollService", Who(Caller): "", Who(Service): "",
+		Nobody: "", Expired: "", Who(identity.Control): "", Who(identity.Relay): "", Who(identity.Prober): "", Who(identity.Agent): "",
+		Who(identity.Gateway): "", Who(identity.Operator): "", Who(identity.Host): "PollService", Who(identity.Caller): "", Who(identity.Service): "",
 	},
 	SocketRelay: {
-		Nobody: "", Expired: "", Who(Control): "", Who(Prober): "", Who(Operator): "", Who(Host): "",
-		Who(Gateway): "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(Relay):   "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(Agent):   "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(Caller):  "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(Service): "SubscriptionService EvidenceService/ReportOutcomes",
+		Nobody: "", Expired: "", Who(identity.Control): "", Who(identity.Prober): "", Who(identity.Operator): "", Who(identity.Host): "",
+		Who(identity.Gateway): "SubscriptionService EvidenceService/ReportOutcomes",
+		Who(identity.Relay):   "SubscriptionService EvidenceService/ReportOutcomes",
+		Who(identity.Agent):   "SubscriptionService EvidenceService/ReportOutcomes",
+		Who(identity.Caller):  "SubscriptionService EvidenceService/ReportOutcomes",
+		Who(identity.Service): "SubscriptionService EvidenceService/ReportOutcomes",
 	},
 }
 
@@ -81,20 +82,20 @@ func isAllowed(socket Socket, who Who, procedure string) bool {
 	return false
 }
 
-func peerFor(who Who) Peer {
+func peerFor(who Who) identity.Peer {
 	switch who {
 	case Nobody:
-		return Peer{}
+		return identity.Peer{}
 	case Expired:
-		return Peer{ID: ID{DefaultTrustDomain, Host, "x"}, Expired: true}
+		return identity.Peer{ID: identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Host, Name: "x"}, Expired: true}
 	default:
-		return Peer{ID: ID{DefaultTrustDomain, Role(who), "x"}}
+		return identity.Peer{ID: identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Role(who), Name: "x"}}
 	}
 }
 
 func TestEveryRowOfTheTableIsAllowedAndAllElseRefused(t *testing.T) {
 	for socket, rows := range allowed {
-		if len(rows) != len(Roles())+2 {
+		if len(rows) != len(identity.Roles())+2 {
 			t.Errorf("the test's table has %d rows for %s", len(rows), socket)
 		}
 		for who := range rows {
@@ -153,7 +154,7 @@ func TestEveryProcedureOfTheContractCanBeCalledBySomeone(t *testing.T) {
 }
 
 func TestAPathThatIsNoProcedureIsRefused(t *testing.T) {
-	p := peerFor(Who(Host))
+	p := peerFor(Who(identity.Host))
 	for _, path := range []string{
 		"", "/", "//", "/fairlead.v1.HostControlService", "/fairlead.v1.HostControlService/",
 		"/fairlead.v1.HostControlService/a/b", "/fairlead.v1.HostControlService/*/x", "/x/fairlead.v1.HostControlService/Attach",
@@ -167,15 +168,15 @@ func TestAPathThatIsNoProcedureIsRefused(t *testing.T) {
 
 func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
 	const api, join = "/fairlead.v1.ServiceAPIService/Deploy", "/" + procJoin
-	local, remote := LocalOperator("root"), peerFor(Who(Operator))
+	local, remote := identity.LocalOperator("root"), peerFor(Who(identity.Operator))
 	if err := May(SocketLocal, api, local); err != nil {
 		t.Error(err)
 	}
 	for _, c := range []struct {
 		socket    Socket
 		procedure string
-		peer      Peer
-	}{{SocketControl, api, local}, {SocketLocal, api, remote}, {SocketLocal, join, local}, {SocketLocal, api, Peer{}}} {
+		peer      identity.Peer
+	}{{SocketControl, api, local}, {SocketLocal, api, remote}, {SocketLocal, join, local}, {SocketLocal, api, identity.Peer{}}} {
 		if err := May(c.socket, c.procedure, c.peer); !errors.Is(err, ErrForbidden) {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -188,14 +189,14 @@ func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
 func TestTheTableHoldsOverRealTLS(t *testing.T) {
 	p := startPlane(t, nil)
 	creds := map[Who]credentials.TransportCredentials{}
-	for _, role := range Roles() {
-		creds[Who(role)] = ClientCredentials(newRole(t, p.authority, role, "x", time.Now), Control)
+	for _, role := range identity.Roles() {
+		creds[Who(role)] = identity.ClientCredentials(newRole(t, p.authority, role, "x", time.Now), identity.Control)
 	}
 	open := dialAll(t, p, creds)
 	for who, conn := range open {
 		callAll(t, conn, who)
 	}
-	nobody := dialGRPC(t, p.addr, credentials.NewTLS(bootstrapTLS(newToken(t, p.authority), time.Now)))
+	nobody := dialGRPC(t, p.addr, credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
 	callAll(t, nobody, Nobody)
 
 	p.serverNow.add(31 * 24 * time.Hour)
@@ -226,15 +227,6 @@ func callAll(t *testing.T, conn *grpc.ClientConn, who Who) {
 	}
 }
 
-func newToken(t *testing.T, a *Authority) Token {
-	t.Helper()
-	token, _, err := MintToken(Host, "", a.Fingerprint(), time.Now(), 0, rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return must[Token](t)(ParseToken(token))
-}
-
 func checkCall(t *testing.T, err error, allow bool, who Who, procedure string) {
 	t.Helper()
 	want := errcode.Forbidden
@@ -251,32 +243,32 @@ func checkCall(t *testing.T, err error, allow bool, who Who, procedure string) {
 
 func TestAGatewaysPollSocketIsForHostsOnly(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	gateway := newRole(t, a, Gateway, "g", time.Now)
+	gateway := newRole(t, a, identity.Gateway, "g", time.Now)
 	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayPoll})
 	const poll = "fairlead.v1.PollService/Poll"
-	for _, role := range Roles() {
-		conn := dialGRPC(t, addr, ClientCredentials(newRole(t, a, role, "x", time.Now), Gateway))
+	for _, role := range identity.Roles() {
+		conn := dialGRPC(t, addr, identity.ClientCredentials(newRole(t, a, role, "x", time.Now), identity.Gateway))
 		got, err := callGRPC(t, conn, poll)
 		switch {
-		case role == Host && (err != nil || got != "grpc-go spiffe://fairlead/host/x"):
+		case role == identity.Host && (err != nil || got != "grpc-go spiffe://fairlead/host/x"):
 			t.Errorf("host: %q, %v", got, err)
-		case (role == Operator || role == Control) && errcode.CodeOf(err) != errcode.Unavailable: // not even let in
+		case (role == identity.Operator || role == identity.Control) && errcode.CodeOf(err) != errcode.Unavailable: // not even let in
 			t.Errorf("%s: %v", role, err)
-		case role != Host && role != Operator && role != Control && errcode.CodeOf(err) != errcode.Forbidden:
+		case role != identity.Host && role != identity.Operator && role != identity.Control && errcode.CodeOf(err) != errcode.Forbidden:
 			t.Errorf("%s: %v", role, err)
 		}
 	}
-	conn := dialGRPC(t, addr, ClientCredentials(newRole(t, a, Host, "x", time.Now), Control))
+	conn := dialGRPC(t, addr, identity.ClientCredentials(newRole(t, a, identity.Host, "x", time.Now), identity.Control))
 	if _, err := callGRPC(t, conn, poll); err == nil || !strings.Contains(err.Error(), "dialled a control and reached spiffe://fairlead/gateway/g") {
 		t.Errorf("a gateway passed for control: %v", err)
 	}
 }
 
 // servePoll serves every procedure by grpc-go on a listener of its own.
-func servePoll(t *testing.T, k *Keystore, g Guard) string {
+func servePoll(t *testing.T, k *identity.Keystore, g Guard) string {
 	t.Helper()
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(ServerOptions{Revoked: g.Revoked})),
+	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(identity.ServerOptions{Revoked: g.Revoked})),
 		grpc.StreamInterceptor(g.Stream), grpc.UnknownServiceHandler(echoStream))
 	ended := make(chan error, 1)
 	go func() { ended <- grpctest.Serve(srv, ln) }()
@@ -291,13 +283,12 @@ func servePoll(t *testing.T, k *Keystore, g Guard) string {
 
 func TestAStreamEndsWithTheIdentityThatOpenedIt(t *testing.T) {
 	a := newAuthority(t, time.Now)
-	host := newRole(t, a, Host, "h", time.Now)
+	host := newRole(t, a, identity.Host, "h", time.Now)
 	server := newClock()
-	server.add(host.NotAfter().Sub(server.now()) - time.Second)
-	gateway := newRole(t, a, Gateway, "g", time.Now)
-	gateway.now = server.now
+	gateway := newRole(t, a, identity.Gateway, "g", server.now)
+	server.add(leafOf(t, host).NotAfter.Sub(server.now()) - time.Second)
 	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayPoll, Now: server.now})
-	conn := dialGRPC(t, addr, ClientCredentials(host, Gateway))
+	conn := dialGRPC(t, addr, identity.ClientCredentials(host, identity.Gateway))
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	stream := must[grpc.ClientStream](t)(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/fairlead.v1.PollService/Poll"))
@@ -308,11 +299,10 @@ func TestAStreamEndsWithTheIdentityThatOpenedIt(t *testing.T) {
 
 func TestARefusalSpeaksTheProtocolOfTheRequest(t *testing.T) {
 	p := startPlane(t, nil)
-	tok := newToken(t, p.authority)
 	for name, opts := range map[string][]connect.ClientOption{
 		"connect": nil, "connect JSON": {connect.WithProtoJSON()}, "gRPC": {connect.WithGRPC()}, "gRPC-Web": {connect.WithGRPCWeb()},
 	} {
-		_, err := callConnect(t, httpClient(t, bootstrapTLS(tok, time.Now), true), p.addr, "fairlead.v1.ServiceAPIService/Deploy", opts...)
+		_, err := callConnect(t, httpClient(t, &tls.Config{InsecureSkipVerify: true}, true), p.addr, "fairlead.v1.ServiceAPIService/Deploy", opts...)
 		if got := errcode.FromConnect(err); !errors.Is(got, errcode.Unauthenticated) || errcode.HintOf(got) == "" {
 			t.Errorf("%s: %v, hint %q", name, got, errcode.HintOf(got))
 		}

@@ -1,10 +1,14 @@
-package identity
+// Package rpcauth decides which peers may call which RPCs. [Rules] is the access table, and [Guard]
+// enforces it and the revocation list on gRPC and HTTP servers.
+package rpcauth
 
 import (
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 // Socket names a kind of listening socket.
@@ -60,21 +64,21 @@ func Rules() []Rule {
 	return []Rule{
 		{Nobody, SocketControl, []string{procJoin}},
 		{Expired, SocketControl, []string{procRenew}},
-		{Who(Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
-		{Who(Gateway), SocketControl, []string{"fairlead.v1.ViewService/*", procSubscribe, procReport, procRefusals, procRenew}},
-		{Who(Relay), SocketControl, []string{procSubscribe, procReport, procMerged, procRefusals, procRenew}},
-		{Who(Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
-		{Who(Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
-		{Who(Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
-		{Who(Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
-		{Who(Operator), SocketControl, append([]string{procRenew}, operatorAPI...)},
-		{Who(Operator), SocketLocal, operatorAPI},
-		{Who(Gateway), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(Relay), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(Agent), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(Caller), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(Service), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(Host), SocketGatewayPoll, []string{"fairlead.v1.PollService/*"}},
+		{Who(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
+		{Who(identity.Gateway), SocketControl, []string{"fairlead.v1.ViewService/*", procSubscribe, procReport, procRefusals, procRenew}},
+		{Who(identity.Relay), SocketControl, []string{procSubscribe, procReport, procMerged, procRefusals, procRenew}},
+		{Who(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
+		{Who(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
+		{Who(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
+		{Who(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
+		{Who(identity.Operator), SocketControl, append([]string{procRenew}, operatorAPI...)},
+		{Who(identity.Operator), SocketLocal, operatorAPI},
+		{Who(identity.Gateway), SocketRelay, []string{procSubscribe, procReport}},
+		{Who(identity.Relay), SocketRelay, []string{procSubscribe, procReport}},
+		{Who(identity.Agent), SocketRelay, []string{procSubscribe, procReport}},
+		{Who(identity.Caller), SocketRelay, []string{procSubscribe, procReport}},
+		{Who(identity.Service), SocketRelay, []string{procSubscribe, procReport}},
+		{Who(identity.Host), SocketGatewayPoll, []string{"fairlead.v1.PollService/*"}},
 		// Control has no permissions of its own; it only forwards requests (see PrincipalHeader).
 	}
 }
@@ -84,7 +88,7 @@ var ErrForbidden = errors.New("forbidden")
 
 // ForbiddenError says what was refused to whom.
 type ForbiddenError struct {
-	Peer      Peer
+	Peer      identity.Peer
 	Who       Who
 	Socket    Socket
 	Procedure string
@@ -109,8 +113,8 @@ func (e *ForbiddenError) Hint() string {
 	}
 }
 
-// Who is the peer's place in the table.
-func (p Peer) Who() Who {
+// whoIs returns the subject under which the access table lists the peer.
+func whoIs(p identity.Peer) Who {
 	switch {
 	case p.Anonymous():
 		return Nobody
@@ -124,9 +128,9 @@ func (p Peer) Who() Who {
 // May says whether the peer may call the procedure (a gRPC full method name,
 // with or without the slash in front) on the socket: nil, or a
 // [*ForbiddenError].
-func May(socket Socket, procedure string, peer Peer) error {
+func May(socket Socket, procedure string, peer identity.Peer) error {
 	procedure = strings.TrimPrefix(procedure, "/")
-	who := peer.Who()
+	who := whoIs(peer)
 	// Only a UNIX socket makes a local peer, and nothing else comes by one.
 	if peer.Local == (socket == SocketLocal) {
 		for _, r := range Rules() {

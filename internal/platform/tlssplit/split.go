@@ -1,4 +1,6 @@
-package identity
+// Package tlssplit shares one TLS port between two servers. It completes each handshake, with
+// limits on duration and concurrency, and then routes the connection by its TLS state.
+package tlssplit
 
 import (
 	"context"
@@ -12,26 +14,23 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// Splitter is [Split] with its numbers. The zero value is good.
+// Splitter configures how a listener is split. Only Match is required.
 type Splitter struct {
+	// Match selects the connections for the first listener.
+	Match func(cs tls.ConnectionState, now time.Time) bool
+
 	Log              *slog.Logger  // of refused handshakes; slog.Default when nil
 	HandshakeTimeout time.Duration // 10 s when zero
 	InFlight         int           // handshakes at once, 512 when zero; more wait, and who says nothing for a second gives way to them
 }
 
-// Split shakes hands on one TLS listener and gives the connections of roles
-// with a valid identity (for a grpc-go server with [ServerCredentials]) to the
-// first listener, and all others (operators, control, expired, nobody) to the second,
-// for an http.Server with a nil TLSConfig. Both give *tls.Conn, already shaken.
-// The listener below is closed when both halves are.
-func Split(ln net.Listener, cfg *tls.Config) (roles, others net.Listener) {
-	return Splitter{}.Split(ln, cfg)
-}
-
-// Split is the function of that name.
-func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (roles, others net.Listener) {
+// Split returns two listeners whose connections are *tls.Conn values with a completed handshake.
+// It closes ln when both are closed.
+func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
@@ -43,17 +42,17 @@ func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (roles, others net.Lis
 	}
 	s := &split{Splitter: o, ln: ln, cfg: hearing(cfg), slots: make(chan struct{}, o.InFlight), open: 2, failed: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.roles, s.others = newHalf(s), newHalf(s)
+	s.matched, s.others = newHalf(s), newHalf(s)
 	s.running.Go(s.accept)
-	return s.roles, s.others
+	return s.matched, s.others
 }
 
 type split struct {
 	Splitter
-	ln            net.Listener
-	cfg           *tls.Config
-	roles, others *half
-	slots         chan struct{} // one is held from accept to delivery
+	ln              net.Listener
+	cfg             *tls.Config
+	matched, others *half
+	slots           chan struct{} // one is held from accept to delivery
 
 	ctx     context.Context // ends when both halves are closed
 	cancel  context.CancelFunc
@@ -175,16 +174,15 @@ func hearing(cfg *tls.Config) *tls.Config {
 
 // next accepts, and waits out what passes by itself (no file descriptor left).
 func (s *split) next() (net.Conn, error) {
-	for delay := 5 * time.Millisecond; ; delay = min(2*delay, time.Second) {
+	backoff := retry.Backoff{Initial: 5 * time.Millisecond, Max: time.Second}
+	for {
 		conn, err := s.ln.Accept()
 		var passing interface{ Temporary() bool }
 		if err == nil || !errors.As(err, &passing) || !passing.Temporary() {
 			return conn, err
 		}
-		s.Log.Debug("cannot accept a connection, waiting", "error", err, "wait", delay)
-		select {
-		case <-time.After(delay):
-		case <-s.ctx.Done():
+		s.Log.Debug("cannot accept a connection, waiting", "error", err)
+		if !backoff.Sleep(s.ctx) {
 			return nil, net.ErrClosed
 		}
 	}
@@ -199,8 +197,8 @@ func (s *split) shake(raw *shaking) {
 		return
 	}
 	to := s.others
-	if _, err := rolePeer(conn.ConnectionState(), s.now()); err == nil {
-		to = s.roles
+	if s.Match(conn.ConnectionState(), s.now()) {
+		to = s.matched
 	}
 	to.deliver(conn)
 }

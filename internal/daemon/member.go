@@ -1,0 +1,58 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
+)
+
+// joinConfig returns the join settings of a role that runs in its own process.
+func joinConfig(role identity.Role, j options.Joining) enroll.Config {
+	return enroll.Config{Role: role, Name: j.Name, Servers: j.Control, Token: j.Token, TokenFile: j.TokenFile}
+}
+
+func (p *process) roleDir(role identity.Role, name string) string {
+	return filepath.Join(p.Data, string(role), name)
+}
+
+// openKeys initializes a role's directory and opens the keystore in it. replaceCorrupt is for roles
+// that can obtain a new identity without an operator.
+func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (*identity.Keystore, error) {
+	if err := dataformat.InitRoleDir(dir); err != nil {
+		return nil, dataDirError(dir, err)
+	}
+	opts := []identity.KeystoreOption{identity.ForRole(role)}
+	if replaceCorrupt {
+		opts = append(opts, identity.PutAside(func(err error) {
+			p.log.Error("replacing a corrupt identity", "part", "trust", "role", role, "error", err)
+		}))
+	}
+	return identity.OpenKeystore(dir, opts...)
+}
+
+// runMember opens the ops port, joins if necessary, calls serve, and waits until ctx is done or the
+// task that serve returns has ended. A role that has joined before starts without the control plane.
+func (p *process) runMember(ctx context.Context, m *enroll.Member, opsAddr string, serve func(opsAddr string) *running) (err error) {
+	if opsAddr, err = p.serveOps(opsAddr); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, p.closeOps()) }()
+	if !m.Keys.Have() {
+		if err := m.Join(ctx); err != nil {
+			return endedIsFine(ctx, err)
+		}
+	}
+	task := serve(opsAddr)
+	releaseMemory()
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-task.done:
+		return task.err
+	}
+}

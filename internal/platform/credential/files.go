@@ -1,0 +1,129 @@
+package credential
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+)
+
+// File names in the credential directory of a caller or service.
+const (
+	FileKey     = "key.pem"    // unchanged by renewal
+	FileCert    = "cert.pem"   // the leaf certificate, followed by any intermediates
+	FileBundle  = "bundle.pem" // trusted certificate authorities
+	FileManaged = "managed"    // present if a host renews the credential for its instances
+)
+
+var callerLayout = Layout{Key: FileKey, Cert: FileCert, Bundle: FileBundle, publicCerts: true}
+
+// Layout names the files in which a credential is stored. If Bundle is empty, the authorities
+// follow the leaf in the Cert file, so both are replaced atomically and are presented to peers.
+type Layout struct {
+	Key, Cert, Bundle string
+
+	publicCerts bool // other users may have access to Cert and Bundle
+}
+
+// Files holds the PEM contents of a credential's files.
+type Files struct {
+	Key, Cert, Bundle []byte
+	Owner             *Owner // of the written files; nil means the current user
+	Managed           bool   // write FileManaged
+}
+
+// Owner identifies a local user.
+type Owner struct{ UID, GID int }
+
+// Read loads and validates the credential in dir. A missing file is reported as ErrNone.
+func (l Layout) Read(dir string) (*Credential, error) {
+	var parts [3][]byte
+	for i, name := range []string{l.Key, l.Cert, l.Bundle} {
+		if name == "" {
+			continue
+		}
+		read := ReadPrivate
+		if l.publicCerts && name != l.Key {
+			read = os.ReadFile
+		}
+		content, err := read(filepath.Join(dir, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("%w: %s is missing", ErrNone, name)
+		}
+		if err != nil {
+			return nil, err
+		}
+		parts[i] = content
+	}
+	return l.Parse(Files{Key: parts[0], Cert: parts[1], Bundle: parts[2]})
+}
+
+// ReadPrivate reads a file, and fails if users other than its owner have access to it.
+func ReadPrivate(path string) ([]byte, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if mode := info.Mode().Perm(); mode&0o077 != 0 {
+		return nil, fmt.Errorf("%s is accessible to other users (mode %04o): run chmod 600 on it, "+
+			"or replace the identity if it may have been read", path, mode)
+	}
+	return os.ReadFile(path)
+}
+
+// Write validates f and stores it in dir, which is created if necessary. Each file is replaced
+// atomically, and the certificate is written last.
+func (l Layout) Write(dir string, f Files) error {
+	mode := fs.FileMode(0o700)
+	if f.Owner != nil {
+		mode = 0o711 // the owner of the files does not own the directory
+	}
+	_, err := l.Parse(f)
+	if err == nil {
+		err = os.MkdirAll(dir, mode)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot write the identity to %s: %w", dir, err)
+	}
+	contents := [][]byte{[]byte("by the host\n"), f.Key, f.Bundle, f.Cert}
+	for i, name := range []string{FileManaged, l.Key, l.Bundle, l.Cert} {
+		if name == "" || name == FileManaged && !f.Managed {
+			continue
+		}
+		err := fsutil.Write(filepath.Join(dir, name), func(tmp *os.File) error {
+			if _, err := tmp.Write(contents[i]); err != nil || f.Owner == nil {
+				return err
+			}
+			return tmp.Chown(f.Owner.UID, f.Owner.GID)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Write stores the credential of a caller or service in dir. See [Layout.Write].
+func (f Files) Write(dir string) error { return callerLayout.Write(dir, f) }
+
+// Load reads and validates the credential of a caller or service.
+func Load(dir string) (Files, error) {
+	c, err := callerLayout.Read(dir)
+	if err != nil {
+		return Files{}, fmt.Errorf("cannot read the identity in %s: %w", dir, err)
+	}
+	return c.files, nil
+}
+
+// Exists reports whether dir contains any part of the credential of a caller or service.
+func Exists(dir string) (bool, error) {
+	for _, name := range []string{FileKey, FileCert, FileBundle} {
+		if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}

@@ -1,0 +1,150 @@
+package credential
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Backdate is how long before its issue a certificate becomes valid, to tolerate clock skew.
+const Backdate = 5 * time.Minute
+
+var (
+	// ErrForeign reports a certificate from an untrusted authority or another trust domain.
+	ErrForeign = errors.New("signed by another authority")
+	// ErrWrongRole reports a valid certificate for an identity other than the expected one.
+	ErrWrongRole = errors.New("wrong identity")
+)
+
+// ClientTLS returns a configuration that accepts servers with one of the roles. It presents the
+// store's current certificate even after expiry, so that the certificate can still be renewed.
+func ClientTLS(s Store, now func() time.Time, roles ...string) *tls.Config {
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		Time:               now,
+		InsecureSkipVerify: true, // VerifyConnection checks the SPIFFE ID instead of the host name
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			c, err := s.Current()
+			if err != nil {
+				return nil, err
+			}
+			return &c.TLS, nil
+		},
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			c, err := s.Current()
+			if err != nil {
+				return err
+			}
+			return c.Verifier(now()).VerifyServer(cs.PeerCertificates, roles...)
+		},
+	}
+}
+
+// Verifier verifies the certificate chains of peers.
+type Verifier struct {
+	TrustDomain string // empty accepts any
+	Roots       []*x509.Certificate
+	Now         time.Time
+}
+
+// VerifyServer is VerifyChain, and also requires an unexpired leaf with one of the roles.
+func (v Verifier) VerifyServer(chain []*x509.Certificate, roles ...string) error {
+	if err := v.VerifyChain(chain); err != nil {
+		return err
+	}
+	leaf := chain[0]
+	if !slices.Contains(roles, subjectOf(leaf).role) {
+		return fmt.Errorf("%w: dialled a %s and reached %s", ErrWrongRole, strings.Join(roles, " or a "), leaf.URIs[0])
+	}
+	if v.Now.After(leaf.NotAfter) {
+		return &ClockError{leaf, v.Now}
+	}
+	return nil
+}
+
+// VerifyChain checks that a trusted authority issued the chain's SPIFFE leaf. The caller checks the
+// leaf's validity period, so that expiry or a wrong clock is not mistaken for a foreign authority.
+func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
+	if len(chain) == 0 {
+		return errors.New("the peer presented no certificate")
+	}
+	leaf := chain[0]
+	canSign := leaf.IsCA || leaf.KeyUsage&(x509.KeyUsageCertSign|x509.KeyUsageCRLSign) != 0
+	if s := subjectOf(leaf); canSign || s.role == "" || s.name == "" {
+		return fmt.Errorf("%q is not a leaf certificate for spiffe://<trust domain>/<role>/<name>", leaf.Subject)
+	}
+	id := leaf.URIs[0]
+	if v.TrustDomain != "" && id.Host != v.TrustDomain {
+		return fmt.Errorf("the certificate of %s is %w: expected trust domain %q", id, ErrForeign, v.TrustDomain)
+	}
+	at := v.Now
+	if at.Before(leaf.NotBefore) {
+		at = leaf.NotBefore
+	}
+	if at.After(leaf.NotAfter) {
+		at = leaf.NotAfter
+	}
+	_, err := leaf.Verify(x509.VerifyOptions{
+		Roots: pool(v.Roots), Intermediates: pool(chain[1:]), CurrentTime: at,
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	})
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		return fmt.Errorf("the certificate of %s is %w", id, ErrForeign)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot verify the certificate of %s: %w", id, err)
+	}
+	return nil
+}
+
+func pool(certs []*x509.Certificate) *x509.CertPool {
+	p := x509.NewCertPool()
+	for _, c := range certs {
+		p.AddCert(c)
+	}
+	return p
+}
+
+type subject struct{ role, name string }
+
+// subjectOf returns the zero subject unless the certificate's only URI is a SPIFFE ID.
+func subjectOf(c *x509.Certificate) (s subject) {
+	if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" && c.URIs[0].Host != "" {
+		s.role, s.name, _ = strings.Cut(strings.TrimPrefix(c.URIs[0].Path, "/"), "/")
+	}
+	return s
+}
+
+// ClockError reports that a SPIFFE certificate has expired or is not yet valid at the local time.
+type ClockError struct {
+	Cert *x509.Certificate
+	Now  time.Time
+}
+
+func (e *ClockError) Error() string {
+	id, offset := e.Cert.URIs[0], e.Now.Sub(e.Cert.NotBefore.Add(Backdate))
+	if e.Now.Before(e.Cert.NotBefore) {
+		return fmt.Sprintf("the certificate of %s is not yet valid: this machine's clock is %s behind "+
+			"the certificate's issue time; correct the clock", id, FormatAge(-offset))
+	}
+	return fmt.Sprintf("the certificate of %s expired %s ago: this machine's clock is %s ahead of "+
+		"the certificate's issue time; if the clock is correct, renew the certificate or join again",
+		id, FormatAge(e.Now.Sub(e.Cert.NotAfter)), FormatAge(offset))
+}
+
+// FormatAge rounds d to the largest unit that it contains at least twice, as in "3 days".
+func FormatAge(d time.Duration) string {
+	for _, u := range []struct {
+		unit time.Duration
+		name string
+	}{{24 * time.Hour, "days"}, {time.Hour, "hours"}, {time.Minute, "minutes"}} {
+		if d >= 2*u.unit {
+			return fmt.Sprintf("%d %s", int64((d+u.unit/2)/u.unit), u.name)
+		}
+	}
+	return fmt.Sprintf("%d seconds", int64(d/time.Second))
+}

@@ -1,0 +1,88 @@
+// Package dataformat versions Fairlead's stored state, so that a binary never modifies data that it
+// does not understand. A database records the version in its schema. Each role records it in a
+// marker file in its own directory, which is DATA/control or DATA/ROLE/NAME.
+package dataformat
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+)
+
+// Version is the only format that this binary reads and writes.
+const Version = 2
+
+// MarkerFile contains the format version of a role's directory.
+const MarkerFile = "format"
+
+// ErrIncompatible reports data in a format other than Version.
+var ErrIncompatible = errors.New("incompatible data format")
+
+// Check returns an error that wraps ErrIncompatible unless version is supported.
+func Check(version int) error {
+	if version == Version {
+		return nil
+	}
+	age, action := "a newer", "upgrade this binary"
+	if version < Version {
+		age, action = "an older", "there is no migration, so start with empty storage, "+
+			"join roles with new tokens and deploy your services again"
+	}
+	return fmt.Errorf("%w: %s Fairlead wrote version %d, but this one requires version %d. Nothing was changed; %s",
+		ErrIncompatible, age, version, Version, action)
+}
+
+// CheckDataDir checks the format of every role directory within data, without modifying anything.
+// It skips those that it cannot read, which may belong to roles that other users run.
+func CheckDataDir(data string) error {
+	for _, pattern := range []string{"control", "gateway/*", "host/*", "relay/*", "agent/*", "prober/*"} {
+		dirs, _ := fs.Glob(os.DirFS(data), pattern) // the patterns are valid
+		for _, dir := range dirs {
+			if err := checkRoleDir(filepath.Join(data, dir)); errors.Is(err, ErrIncompatible) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// InitRoleDir checks the format of a role's directory, or creates and marks it if it is new. Call
+// it before writing anything else there.
+func InitRoleDir(dir string) error {
+	if err := checkRoleDir(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return fsutil.WriteFile(filepath.Join(dir, MarkerFile), fmt.Appendf(nil, "%d\n", Version))
+}
+
+// checkRoleDir returns fs.ErrNotExist if no role has used dir.
+func checkRoleDir(dir string) error {
+	// Look for state before reading the marker: a concurrent first start writes the marker first.
+	used := slices.ContainsFunc([]string{"lock", "gateway.lock", "routes", "slots"}, func(name string) bool {
+		_, err := os.Lstat(filepath.Join(dir, name))
+		return err == nil
+	})
+	marker := filepath.Join(dir, MarkerFile)
+	content, err := os.ReadFile(marker)
+	if used && errors.Is(err, fs.ErrNotExist) {
+		return Check(1) // in version 1, only the control plane wrote a marker
+	}
+	if err != nil {
+		return err
+	}
+	version, err := strconv.Atoi(strings.TrimSpace(string(content)))
+	if err != nil {
+		return fmt.Errorf("%w: %s does not contain a version number; restore it from a backup", ErrIncompatible, marker)
+	}
+	return Check(version)
+}

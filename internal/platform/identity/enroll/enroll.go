@@ -1,0 +1,202 @@
+// Package enroll maintains the identity of a gateway, host, relay, prober or agent. It joins the
+// control plane with a token, renews the certificate, and joins again if the authority is replaced.
+package enroll
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
+)
+
+const (
+	retryInterval = time.Second
+	dialTimeout   = 5 * time.Second
+)
+
+// Config describes how a role obtains its identity.
+type Config struct {
+	Role    identity.Role
+	Name    string
+	Servers []string // control-plane addresses
+
+	// The join token comes from the first of these that is set.
+	Mint      func(context.Context, identity.Role, string) (string, error)
+	TokenFile string // read at every attempt
+	Token     string
+}
+
+func (c Config) token(ctx context.Context) (string, error) {
+	if c.Mint != nil {
+		return c.Mint(ctx, c.Role, c.Name)
+	}
+	if c.TokenFile != "" {
+		content, err := os.ReadFile(c.TokenFile)
+		if err != nil {
+			return "", fmt.Errorf("cannot read the token: %w", err)
+		}
+		c.Token = strings.TrimSpace(string(content))
+	}
+	if c.Token == "" {
+		return "", errcode.New(errcode.Invalid, c.hint(), "%s %s has no identity yet, and no token to join with", c.Role, c.Name)
+	}
+	return c.Token, nil
+}
+
+// hint explains how to supply a token. A name that has joined before needs a token bound to it.
+func (c Config) hint() string {
+	create := fmt.Sprintf("run `fairlead token create --role %s --name %s`", c.Role, c.Name)
+	switch {
+	case c.Mint != nil:
+		return "no action is needed: the role joins again automatically"
+	case c.TokenFile != "":
+		return create + " and write the token to " + c.TokenFile
+	}
+	return create + " and pass the token with --token or --token-file"
+}
+
+// Member maintains one role's identity.
+type Member struct {
+	Keys *identity.Keystore
+
+	cfg       Config
+	connected func() bool
+	log       *slog.Logger
+	lost      prometheus.Gauge
+
+	mu       sync.Mutex
+	mismatch error // set while the control plane uses a different authority
+}
+
+// New returns a Member and registers its metric and readiness check. connected reports whether the
+// role has a connection to the control plane, which proves that both use the same authority.
+func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Member {
+	role := string(cfg.Role)
+	m := &Member{Keys: keys, cfg: cfg, connected: connected, log: log.With("part", "trust", role, cfg.Name)}
+	m.lost = prometheus.NewGauge(prometheus.GaugeOpts{
+		Namespace: "fairlead", Subsystem: "trust", Name: "lost",
+		Help:        "1 while the control plane uses a different certificate authority than this role.",
+		ConstLabels: prometheus.Labels{"role": role, "name": cfg.Name},
+	})
+	ops.Registry().MustRegister(m.lost)
+	ops.Check("trust of "+role+" "+cfg.Name, m.ready)
+	return m
+}
+
+func (m *Member) ready() error {
+	_, err := m.Keys.Current()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return cmp.Or(err, m.mismatch)
+}
+
+func (m *Member) setMismatch(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case err == nil && m.mismatch != nil:
+		m.log.Info("trusted again")
+		m.lost.Set(0)
+	case err != nil && (m.mismatch == nil || m.mismatch.Error() != err.Error()):
+		m.log.Error("trust is lost: serving from cached state until this role can join again with a new token",
+			"error", err, "hint", m.cfg.hint())
+		m.lost.Set(1)
+	}
+	m.mismatch = err
+}
+
+// Join obtains an identity, retrying while the control plane is unreachable. A rejected token is
+// final unless it came from a file, which the operator can update.
+func (m *Member) Join(ctx context.Context) error {
+	for logged := ""; ; {
+		err := m.joinOnce(ctx)
+		rejected := errors.Is(err, errcode.Unauthenticated) || errors.Is(err, errcode.Invalid) ||
+			errors.Is(err, errcode.Forbidden) || errors.Is(err, errcode.Exists)
+		if err == nil || rejected && m.cfg.TokenFile == "" {
+			return err
+		}
+		if err.Error() != logged {
+			logged = err.Error()
+			m.log.Warn("cannot join yet, will try again", "error", err, "hint", errcode.HintOf(err))
+		}
+		if !retry.Sleep(ctx, retryInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+func (m *Member) joinOnce(ctx context.Context) error {
+	token, err := m.cfg.token(ctx)
+	if err != nil {
+		return err
+	}
+	for _, address := range m.cfg.Servers {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		err = identity.Join(ctx, m.Keys, identity.Joining{Address: address, Token: token, Name: m.cfg.Name})
+		cancel()
+		if err == nil {
+			m.log.Info("joined", "control", address)
+			return nil
+		}
+	}
+	return err
+}
+
+// Run renews the certificate and watches for a replaced authority until ctx is done.
+func (m *Member) Run(ctx context.Context) error {
+	renewer := credential.Renewer{
+		OnRenew: func(c *credential.Credential) { m.log.Info("identity renewed", "until", c.Leaf.NotAfter) },
+		OnError: func(err error) { m.log.Warn("cannot renew identity, will try again", "error", err) },
+	}
+	dial := grpc.WithTransportCredentials(identity.ClientCredentials(m.Keys, identity.Control))
+	var renewing sync.WaitGroup
+	defer renewing.Wait()
+	renewing.Go(func() { renewer.RunWhenIssued(ctx, m.Keys, credential.RenewVia(m.cfg.Servers, dial)) })
+	for retry.Sleep(ctx, retryInterval) {
+		if !m.connected() {
+			mismatch := m.checkAuthority(ctx)
+			if mismatch == nil {
+				continue
+			}
+			m.setMismatch(mismatch)
+			if err := m.joinOnce(ctx); err != nil {
+				m.log.Debug("cannot join again yet", "error", err)
+				continue
+			}
+		}
+		m.setMismatch(nil)
+	}
+	return nil
+}
+
+// checkAuthority returns an error only if the first reachable server uses a different authority.
+func (m *Member) checkAuthority(ctx context.Context) error {
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: m.Keys.ClientTLS(identity.Control)}
+	for _, address := range m.cfg.Servers {
+		conn, err := dialer.DialContext(ctx, "tcp", address)
+		if err == nil {
+			_ = conn.Close() // only the handshake matters
+			return nil
+		}
+		if errors.Is(err, credential.ErrForeign) {
+			return fmt.Errorf("control at %s: %w", address, err)
+		}
+	}
+	return nil
+}

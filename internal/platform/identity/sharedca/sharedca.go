@@ -1,0 +1,92 @@
+// Package sharedca ensures that control-plane replicas that share a store use the same certificate
+// authority. Otherwise each would reject the certificates that the others issue.
+package sharedca
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+var recordKey = store.Key{Kind: leader.Kind, Name: "authority"}
+
+// record identifies the authority to which a store is bound.
+type record struct {
+	Fingerprint string    `json:"fingerprint"`
+	Since       time.Time `json:"since"`
+}
+
+// Open opens the authority in dir, which must be the one recorded in the store. If none is recorded
+// or replace is set, it creates the authority if necessary and records it.
+func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identity.Authority, error) {
+	var recorded record
+	doc, err := s.Get(ctx, recordKey)
+	if err == nil {
+		err = json.Unmarshal(doc.Body, &recorded)
+	}
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return nil, fmt.Errorf("cannot read %s: %w", recordKey, err)
+	}
+	bound := doc.Version != 0 && !replace
+	exists, err := identity.HasAuthority(dir)
+	if err != nil {
+		return nil, fmt.Errorf("cannot open the authority: %w", err)
+	}
+	if bound && !exists {
+		return nil, recorded.mismatch(dir + " holds no authority")
+	}
+	a, err := identity.OpenAuthority(dir, identity.AuthorityOptions{Shared: true})
+	if err != nil || a.Fingerprint() == recorded.Fingerprint {
+		return a, err
+	}
+	if bound {
+		return nil, errors.Join(recorded.mismatch(dir+" holds another authority"), a.Close())
+	}
+	if err := bind(ctx, s, a.Fingerprint(), doc.Version); err != nil {
+		return nil, errors.Join(err, a.Close())
+	}
+	return a, nil
+}
+
+const copyHint = "copy the authority directory from another replica, or point --authority at it"
+
+func (r record) mismatch(problem string) error {
+	hint := copyHint + "; if it is lost, use --new-authority and join every role again with a new token"
+	return errcode.New(errcode.Invalid, hint, "%s: the store has used authority %s since %s",
+		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
+}
+
+// bind records the fingerprint, unless another replica has changed the record since version.
+func bind(ctx context.Context, s store.Store, fingerprint string, version uint64) error {
+	body, err := json.Marshal(record{Fingerprint: fingerprint, Since: time.Now()})
+	if err != nil {
+		return err
+	}
+	apply := store.Apply{ID: rand.Text(), Writes: []store.Write{{Key: recordKey, Expect: version, Body: body}}}
+	for {
+		_, err = s.Apply(ctx, apply)
+		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || !retry.Sleep(ctx, 100*time.Millisecond) {
+			break
+		}
+	}
+	if conflict := store.AsConflict(err); conflict != nil {
+		var other record
+		if json.Unmarshal(conflict.Stands.Body, &other) == nil && other.Fingerprint == fingerprint {
+			return nil
+		}
+		return errcode.New(errcode.Conflict, copyHint, "another replica recorded a different authority first")
+	}
+	if err != nil {
+		return fmt.Errorf("cannot record the authority: %w", err)
+	}
+	return nil
+}
