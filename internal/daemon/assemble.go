@@ -2,18 +2,20 @@ package daemon
 
 import (
 	"context"
-	"encoding/json"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"os"
-	"time"
+	"sync"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
@@ -21,7 +23,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -30,12 +31,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/population"
+	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/standby"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -98,17 +104,25 @@ func (c *controlRole) assemble() {
 		LockIsLease: !c.shared(), OnChange: c.turned, Logger: deploy.Logger,
 	})
 	c.deploy = controller.New(c.leader, deploy)
-	c.drills = newDrills(c)
+	c.drills = drill.NewRunner(drill.Config{
+		Leader: c.leader, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
+		Standings: c.deploy.Standings, Log: c.p.log,
+	})
+	gateways := standby.Gateways{Leading: c.leader.Leading, Live: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
 		Drills: c.drills,
-		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayReader{c}, Logs: logReader{c.hosts}, Leader: leaderReader{c.leader, c.deploy, c.store, c.discovery}, Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Runtime: c.discovery, Registry: leases,
+		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Leader: leaderReader{c.leader, c.deploy, c.store, c.discovery}, Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Runtime: c.discovery, Registry: leases,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
 		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})
-	c.artifacts = newArtifactMetrics(c.p.ops.Registry())
-	c.way = newWay(c)
-	c.p.ops.Check("control", c.ready)
+	c.artifacts = artifact.NewCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
+	c.proxy = standby.NewProxy(standby.Config{
+		Name: processName(), Leader: c.leader.Leader,
+		IsStandby: func() bool { return c.shared() && !c.leader.Leading() },
+		TLS:       func() *tls.Config { return c.keys.ClientTLS(identity.Control) },
+	})
+	c.p.ops.Check("control", func() error { return standby.Ready(c.leader) })
 	c.p.ops.Check("artifacts", c.bucket.Health)
 	if st, ok := c.store.(interface{ Health() error }); ok {
 		c.p.ops.Check("store", st.Health)
@@ -135,22 +149,6 @@ func reporting(ctx context.Context) (string, error) {
 func (c *controlRole) merged(context.Context) (func(*fairleadv1.ReportMergedRequest) bool, error) {
 	return ingest.MergedHandler(c.discovery.Relay()), nil
 }
-
-// ready: it leads, or stands by beside a leader that is heard.
-func (c *controlRole) ready() error {
-	other := c.leader.Leader()
-	switch {
-	case c.leader.Leading(), c.leader.Suspended(), other.Holder != "" && other.LeaseAge < heardFor:
-		return nil
-	case other.Holder != "":
-		return fmt.Errorf("this control does not lead, and %s has not renewed its lease for %s", other.Holder, other.LeaseAge.Round(time.Second))
-	}
-	return errors.New("this control does not lead, and knows of none that does")
-}
-
-// heardFor is how old the last renewal of a living leader can be: it renews
-// each second, and is looked at each second.
-const heardFor = 3 * time.Second
 
 func newID() string { return ulid.Make().String() }
 
@@ -183,36 +181,6 @@ func (c *controlRole) artifact(ctx context.Context, digest string) (io.ReadClose
 	return r, err
 }
 
-type logReader struct{ *hostrpc.Server }
-
-func (l logReader) Logs(ctx context.Context, q service.LogQuery, emit func([]service.LogLine) error) error {
-	return l.StreamLogs(ctx, q, emit)
-}
-
-// gatewayReader tells of the gateways that follow here; while standing by, of
-// those that the store knows, as not connected.
-type gatewayReader struct{ c *controlRole }
-
-func (g gatewayReader) States() []routing.GatewayState {
-	if g.c.leader.Leading() {
-		return g.c.gateways.States()
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
-	defer cancel()
-	docs, _, err := g.c.store.List(ctx, store.Query{Kind: service.KindGateway})
-	if err != nil {
-		g.c.p.log.Warn("cannot list the gateways", "error", err)
-	}
-	out := make([]routing.GatewayState, 0, len(docs))
-	for _, d := range docs {
-		var known service.Gateway
-		if json.Unmarshal(d.Body, &known) == nil { // one that cannot be read is the leader's to tell of
-			out = append(out, routing.GatewayState{Name: known.Name, Poll: known.Poll, Public: known.Public, Serves: known.Serves, Keeps: known.Keeps})
-		}
-	}
-	return out
-}
-
 type leaderReader struct {
 	*leader.Elector
 	*controller.Control
@@ -227,7 +195,7 @@ func (l leaderReader) Alarms(name string) []string {
 		if l.Suspended() {
 			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead cluster drill end ends it")
 		} else if !l.Leading() {
-			alarms = append(alarms, standing(l.Leader()))
+			alarms = append(alarms, standby.Describe(l.Leader()))
 		}
 		if disk, ok := l.store.(interface{ Full() bool }); ok && disk.Full() {
 			alarms = append(alarms, "the disk of the store is full: until there is room only deletions and returns to an earlier route are recorded")
@@ -257,4 +225,52 @@ func alertMessages(alerts []alert.Alert) (out []string) {
 type viewStatus struct {
 	*viewstream.Inspector
 	*acks.Tracker
+}
+
+// runDiscovery is the leader task that runs the discovery engine and stores subscriber counts.
+func (c *controlRole) runDiscovery(ctx context.Context, l *leader.Term) {
+	known := population.Load(ctx, c.store, c.p.log)
+	c.views.Admission.Remember(known.Subscribers, known.Services)
+	recorder := population.Recorder{
+		Commit: l.Commit, Floor: admission.Floor(c.plane.ReconnectFloor), Log: c.p.log,
+		Subscribers: c.views.Admission.Population, Services: c.views.Acks.SessionCounts,
+	}
+	var recording sync.WaitGroup
+	defer recording.Wait()
+	recording.Go(func() { recorder.Run(ctx, known) })
+	c.discovery.Run(ctx, l, c.deploy.State())
+}
+
+// probing has probers told what to look at by the discovery plane.
+func (c *controlRole) probing() ingest.Probing {
+	return ingest.Probing{
+		Admit: func(ctx context.Context, hello *pb.ProberHello) error {
+			return c.deploy.AdmitProber(ctx, hello.GetName(), wire.Epoch(hello.GetEpoch()))
+		},
+		Begin: func(hello *pb.ProberHello) (ingest.Prober, error) {
+			s, err := c.discovery.Prober(hello.GetName(), hello.GetZone())
+			if err != nil {
+				return nil, err
+			}
+			return proberrpc.Stream{ProberStream: s}, nil
+		},
+	}
+}
+
+// checkPort opens and closes a TCP connection.
+func checkPort(ctx context.Context, address string) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// verdicts lets control see what the discovery plane believes.
+type verdicts struct{ *engine.Plane }
+
+// Of implements control.Verdicts.
+func (v verdicts) Of(service, instance string) controller.Verdict {
+	r := v.Readiness(service, instance)
+	return controller.Verdict{Ready: r.Ready, Before: r.Before, Unseen: r.Unseen, Why: r.Why}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
@@ -20,8 +21,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
+	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
 // controlRole is the control plane of one process: store, authority, bucket,
@@ -41,9 +44,9 @@ type controlRole struct {
 	views     *viewstream.Server
 	witness   *ingest.Server
 	api       *api.API
-	drills    *drills
-	artifacts artifactMetrics
-	way       *way // to the leader, while standing by
+	drills    *drill.Runner
+	artifacts artifact.Collector
+	proxy     *standby.Proxy
 	refusals  *identity.Refusals
 
 	// listening is where the API listens; address is where it is dialled here.
@@ -138,12 +141,12 @@ func (c *controlRole) standDown() error {
 func (c *controlRole) close() error {
 	errs := []error{c.standDown()}
 	if c.drills != nil {
-		c.drills.close()
+		c.drills.Close()
 	}
 	if c.serving != nil {
 		c.grpc.Stop()
 		errs = append(errs, c.web.Close(), c.local.Close(), c.serving.stop())
-		c.way.close()
+		c.proxy.Close()
 	}
 	return errors.Join(append(errs, c.closeAll())...)
 }
@@ -193,4 +196,24 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	releaseMemory()
 	<-ctx.Done()
 	return nil
+}
+
+// turned is told when this control begins to lead and when it ends: whoever
+// follows a leader that is none any more is sent to look for the other.
+func (c *controlRole) turned(leads bool) {
+	if leads {
+		c.hosts.Lead()
+		c.gateways.Lead()
+	} else {
+		const reason = "this control leads no more"
+		c.hosts.Depose(reason)
+		c.gateways.Dismiss(reason, "") // who is next is not known yet
+	}
+	switch {
+	case !c.shared():
+	case leads:
+		c.p.say("this control leads")
+	default:
+		c.p.say("this control leads no more")
+	}
 }

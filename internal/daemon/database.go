@@ -3,12 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
-	"net/url"
 	"path/filepath"
-	"strings"
-
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -16,31 +11,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
 // ballast is what the embedded store keeps back for a full disk, in bytes.
 const ballast = 16 << 20
-
-const storeForm = "give a URL such as postgres://USER@HOST:5432/DATABASE by --store or FAIRLEAD_STORE; the password may come by PGPASSWORD or ~/.pgpass instead"
-
-// checkStore refuses what names no database. Nothing of the text is repeated: a
-// password may be anywhere in it.
-func checkStore(name string) error {
-	if name == "" {
-		return nil
-	}
-	scheme, _, _ := strings.Cut(name, "://")
-	if scheme != "postgres" && scheme != "postgresql" {
-		return errcode.New(errcode.Invalid, storeForm, "what --store says is no PostgreSQL URL")
-	}
-	if u, err := url.Parse(name); err != nil || u.Fragment != "" {
-		return errcode.New(errcode.Invalid, storeForm+"; percent-encode what is special in a URL (a password's # as %23)", "what --store says cannot be read as a URL")
-	}
-	if _, err := pgx.ParseConfig(name); err != nil {
-		return errcode.New(errcode.Invalid, storeForm, "what --store says cannot be read as a PostgreSQL URL")
-	}
-	return nil
-}
 
 // openStore opens the database, or the embedded store of the data folder.
 func openStore(ctx context.Context, p *process, name string) (store.Store, error) {
@@ -51,12 +26,12 @@ func openStore(ctx context.Context, p *process, name string) (store.Store, error
 		}
 		return s, nil
 	}
-	if err := checkStore(name); err != nil {
+	if err := postgres.CheckURL(name); err != nil {
 		return nil, err
 	}
 	s, err := postgres.Open(ctx, postgres.Options{URL: name, Log: p.log.With("part", "store")})
 	if err != nil {
-		return nil, databaseFault(err)
+		return nil, postgres.Diagnose(err)
 	}
 	return s, nil
 }
@@ -70,36 +45,6 @@ func storeFault(err error) error {
 	return err
 }
 
-// databaseFault does so for a database: what the server answered with is the
-// operator's to change, and what did not answer may come back by itself.
-func databaseFault(err error) error {
-	var answered *pgconn.PgError
-	switch {
-	case errors.Is(err, dataformat.ErrIncompatible):
-		return errcode.Wrap(errcode.Invalid, "to keep this data, run the Fairlead binary that wrote it; otherwise choose an empty database with --store", err)
-	case errors.Is(err, store.ErrReadOnly):
-		return errcode.Wrap(errcode.Invalid, "name the primary, and a role that may create a schema and write in it", err)
-	case errors.Is(err, store.ErrFull):
-		return errcode.Wrap(errcode.Exhausted, "make room on the server's disk", err)
-	case errors.As(err, &answered) && strings.HasPrefix(answered.Code, "28"):
-		return errcode.Wrap(errcode.Invalid, "look at the user and the password (PGPASSWORD or ~/.pgpass, if not in the URL), and at the server's pg_hba.conf", err)
-	case errors.As(err, &answered) && answered.Code == "3D000":
-		return errcode.Wrap(errcode.Invalid, "create it, with ENCODING 'UTF8', or name another in --store", err)
-	case isAway(err, answered):
-		return errcode.Wrap(errcode.Unavailable, "start the server, or name another in --store; nothing was changed, and what is deployed goes on", err)
-	}
-	return errcode.Wrap(errcode.Invalid, "", err)
-}
-
-// isAway says that no server was reached, or one that is starting, ending or full of sessions.
-func isAway(err error, answered *pgconn.PgError) bool {
-	if answered != nil {
-		return strings.HasPrefix(answered.Code, "57P") || strings.HasPrefix(answered.Code, "53") || strings.HasPrefix(answered.Code, "08")
-	}
-	var connecting *pgconn.ConnectError
-	return errors.As(err, &connecting) || errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err)
-}
-
 // tellStore says which guarantee is in force, where it is not the embedded one.
 func (c *controlRole) tellStore() {
 	if !c.shared() {
@@ -108,6 +53,6 @@ func (c *controlRole) tellStore() {
 	g := c.store.Guarantee()
 	c.p.say("store %s: %s", g.Engine, g.Description)
 	if !c.leader.Leading() {
-		c.p.say("%s", standing(c.leader.Leader()))
+		c.p.say("%s", standby.Describe(c.leader.Leader()))
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
 )
 
@@ -37,7 +38,7 @@ func dataDirError(dir string, err error) error {
 // checkControlData fails if the store URL is invalid, another control process is using the data
 // directory, or the embedded store has an unsupported format. It modifies nothing.
 func checkControlData(data, storeURL string) error {
-	if err := checkStore(storeURL); err != nil {
+	if err := postgres.CheckURL(storeURL); err != nil {
 		return err
 	}
 	f, err := os.OpenFile(filepath.Join(data, dirControl, fileLock), os.O_RDWR, 0)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -33,4 +34,34 @@ func cannotListen(flag, address string, err error) error {
 		return errcode.New(errcode.Invalid, "stop what listens there, or "+hint, "cannot listen on %s (%s): it is in use", address, flag)
 	}
 	return errcode.New(errcode.Invalid, hint, "cannot listen on %s (%s): %w", address, flag, err)
+}
+
+// advertised is where others reach what listens here. A name is better than
+// an address that means every machine.
+func advertised(named, listening string) string {
+	if named != "" {
+		return named
+	}
+	host, port, err := net.SplitHostPort(listening)
+	if err != nil {
+		return listening
+	}
+	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+		if name, err := os.Hostname(); err == nil {
+			return net.JoinHostPort(name, port)
+		}
+	}
+	return listening
+}
+
+// dialable turns an address that listens everywhere into one to dial from here.
+func dialable(address string) string {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return address
+	}
+	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	return net.JoinHostPort(host, port)
 }

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
 // ready waits until /readyz answers with the code, and returns what it says.
@@ -103,18 +102,6 @@ func TestWhereOthersReachAControl(t *testing.T) {
 	} {
 		if got := advertised(c.named, c.listening); got != c.want {
 			t.Errorf("advertised(%q, %q) = %q, expected %q", c.named, c.listening, got, c.want)
-		}
-	}
-}
-
-func TestAStandbySaysWhoLeadsAndWhetherItIsHeard(t *testing.T) {
-	for want, l := range map[string]leader.Info{
-		"this control stands by, and knows of none that leads":                         {},
-		"this control stands by: a/1 leads, at h:1":                                    {Holder: "a/1", Address: "h:1", LeaseAge: time.Second},
-		"this control stands by: a/1 at h:1 led, and has not renewed its lease for 4s": {Holder: "a/1", Address: "h:1", LeaseAge: 4 * time.Second},
-	} {
-		if got := standing(l); got != want {
-			t.Errorf("%q, expected %q", got, want)
 		}
 	}
 }

@@ -24,7 +24,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
-	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
 
@@ -62,10 +61,9 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.gateways.Register(c.grpc)
 	c.views.Register(c.grpc)
 	c.witness.Register(c.grpc)
-	registerIdentity(c.grpc, c.api)
-	fairleadv1.RegisterResolveServiceServer(c.grpc, resolving{c: c})
-	fairleadv1.RegisterRegistryServiceServer(c.grpc, registrar{c: c})
-	handler := c.way.through(c.api.Handler())
+	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
+	c.proxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
+	handler := c.proxy.Wrap(c.api.Handler())
 	quiet := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.web = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: quiet}
 	c.local = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: quiet}
@@ -117,7 +115,7 @@ func (c *controlRole) doChores(ctx context.Context, apiAddr string) error {
 		if !c.leader.Leading() {
 			continue
 		}
-		c.collectArtifacts(ctx)
+		c.artifacts.Collect(ctx)
 		if err := c.api.Enrollment.CollectTokens(ctx); err != nil {
 			c.p.log.Warn("cannot collect tokens", "error", err)
 		}
@@ -139,22 +137,6 @@ func plain(what string, err error) error {
 		return nil
 	}
 	return fmt.Errorf("cannot serve %s: %w", what, err)
-}
-
-func registerIdentity(s *grpc.Server, apiAddr *api.API) {
-	fairleadv1.RegisterIdentityServiceServer(s, apiAddr.IdentityServer())
-}
-
-// dialable turns an address that listens everywhere into one to dial from here.
-func dialable(address string) string {
-	host, port, err := net.SplitHostPort(address)
-	if err != nil {
-		return address
-	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-	return net.JoinHostPort(host, port)
 }
 
 // until waits for a condition of this process's own parts, which give no

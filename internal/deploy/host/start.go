@@ -45,7 +45,7 @@ func (sv *supervisor) start(s *slot) {
 		s.endedLocked(in, 0, sv.cfg.Timing)
 		return
 	}
-	in.detail = process.NotListening(r.Port)
+	in.detail = process.NotListening(in.rec.Port)
 	if before != nil {
 		in.lastLines, in.before, in.linesBefore = before.lastLines, before.detail, before.lastLines
 	}

@@ -2,7 +2,7 @@
 // knows who was there before control went away, who came back, what each says of
 // the time between, and how the table of who may route by what stands before and
 // after; from that it makes a verdict. It has no clock and ends nothing by itself:
-// whoever drives it says what time it is.
+// a [Runner] drives it.
 package drill
 
 import (

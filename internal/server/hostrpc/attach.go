@@ -17,6 +17,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -66,7 +67,7 @@ type Server struct {
 
 	mu       sync.Mutex
 	hosts    map[string]*attached // :: host name → host
-	changed  chan struct{}
+	changed  notify.Broadcast
 	gateways *pb.GatewayList   // nil until it is set
 	orders   map[string]*order // :: log order → order
 	deposed  string            // why no host is welcome; empty means that they are
@@ -81,19 +82,11 @@ func New(cfg Config) *Server {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	return &Server{
-		cfg: cfg, log: cfg.Logger, hosts: map[string]*attached{},
-		changed: make(chan struct{}), orders: map[string]*order{},
-	}
+	return &Server{cfg: cfg, log: cfg.Logger, hosts: map[string]*attached{}, orders: map[string]*order{}}
 }
 
 // Register puts the service on a gRPC server.
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterHostControlServiceServer(r, s) }
-
-func (s *Server) changedLocked() {
-	close(s.changed)
-	s.changed = make(chan struct{})
-}
 
 // Depose ends every stream with the reason, and what is read by it, and forgets
 // all hosts: this process leads no more. Hosts that come meanwhile are refused,
@@ -114,7 +107,7 @@ func (s *Server) Depose(reason string) {
 	}
 	clear(s.hosts)
 	s.gateways = nil
-	s.changedLocked()
+	s.changed.Notify()
 }
 
 // Lead welcomes hosts again after a Depose.

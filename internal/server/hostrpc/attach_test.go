@@ -141,7 +141,7 @@ func TestWhoFollowsOutputIsToldThatTheLeaderIsDeposed(t *testing.T) {
 	p.start(t, "alpha")
 	ended := make(chan error, 1)
 	go func() {
-		ended <- p.StreamLogs(t.Context(), service.LogQuery{Service: "hello", Follow: true}, func([]service.LogLine) error { return nil })
+		ended <- p.Logs(t.Context(), service.LogQuery{Service: "hello", Follow: true}, func([]service.LogLine) error { return nil })
 	}()
 	for { // until the order is known, nobody can be told
 		p.Depose("another leads")
@@ -187,7 +187,7 @@ func TestOutputIsFollowedAcrossARestartOfTheHost(t *testing.T) {
 	lines := make(chan service.LogLine, 100)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- p.StreamLogs(ctx, service.LogQuery{Service: "hello", Follow: true}, func(l []service.LogLine) error {
+		ended <- p.Logs(ctx, service.LogQuery{Service: "hello", Follow: true}, func(l []service.LogLine) error {
 			for _, one := range l {
 				lines <- one
 			}
@@ -245,7 +245,7 @@ func TestATailEndsByItself(t *testing.T) {
 	}
 	http.DefaultClient.CloseIdleConnections()
 	var got []string
-	err := p.StreamLogs(t.Context(), service.LogQuery{Service: "hello", Tail: 2}, func(l []service.LogLine) error {
+	err := p.Logs(t.Context(), service.LogQuery{Service: "hello", Tail: 2}, func(l []service.LogLine) error {
 		for _, one := range l {
 			got = append(got, one.Text)
 		}

@@ -12,7 +12,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Signer issues and verifies assignment tokens.
@@ -43,7 +42,7 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	}
 	c := s.connOf(host)
 	if c == nil {
-		return "", errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, ErrAbsent)
+		return "", unreachable(host, ErrAbsent)
 	}
 	payload, err := json.Marshal(workload.Placement{
 		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.Minted, Slot: a.Slot,

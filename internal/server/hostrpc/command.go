@@ -63,19 +63,15 @@ func (s *Server) Release(ctx context.Context, e view.Epoch, host string, r servi
 func (s *Server) command(ctx context.Context, host string, cmd *pb.HostCommand) error {
 	c := s.connOf(host)
 	if c == nil {
-		return errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, ErrAbsent)
+		return unreachable(host, ErrAbsent)
 	}
 	if err := ctx.Err(); err != nil {
-		return errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, err)
+		return unreachable(host, err)
 	}
 	cmd.Id = rand.Text()
-	if digest := cmd.GetPrepare().GetTemplate().GetArtifact(); digest != "" {
-		c.artifacts.Store(cmd.GetId(), digest)
-		defer c.artifacts.Delete(cmd.GetId())
-	}
 	answer := make(chan *pb.CommandResult, 1)
-	c.expect(cmd.GetId(), answer)
-	defer c.expect(cmd.GetId(), nil)
+	c.pending.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate().GetArtifact(), answer})
+	defer c.pending.Delete(cmd.GetId())
 	if err := c.put(ctx, &pb.AttachResponse{Message: &pb.AttachResponse_Command{Command: cmd}}); err != nil {
 		return err
 	}
@@ -94,6 +90,16 @@ func (s *Server) command(ctx context.Context, host string, cmd *pb.HostCommand) 
 	}
 }
 
+// pendingCommand is a command that the host has not answered yet.
+type pendingCommand struct {
+	artifact string                 // digest that the host may fetch in the meantime, if any
+	answer   chan *pb.CommandResult // buffered
+}
+
+func unreachable(host string, cause error) error {
+	return errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, cause)
+}
+
 func (s *Server) connOf(host string) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,16 +107,6 @@ func (s *Server) connOf(host string) *conn {
 		return a.conn
 	}
 	return nil
-}
-
-func (c *conn) expect(id string, answer chan *pb.CommandResult) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if answer == nil {
-		delete(c.pending, id)
-		return
-	}
-	c.pending[id] = answer
 }
 
 // outcome is nil, or the host's own refusal under its own code.

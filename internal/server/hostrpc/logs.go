@@ -3,6 +3,8 @@ package hostrpc
 import (
 	"context"
 	"crypto/rand"
+	"errors"
+	"io"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -26,10 +28,10 @@ type order struct {
 	ended sync.Once
 }
 
-// StreamLogs gives the output of a service's instances on all connected hosts
+// Logs gives the output of a service's instances on all connected hosts
 // until it ends or, when followed, until ctx does. It calls send from one
 // goroutine, with lines in order for each instance.
-func (s *Server) StreamLogs(ctx context.Context, q service.LogQuery, send func([]service.LogLine) error) error {
+func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func([]service.LogLine) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	o := &order{
@@ -37,7 +39,11 @@ func (s *Server) StreamLogs(ctx context.Context, q service.LogQuery, send func([
 		fail: make(chan error, 1), conns: map[string]*conn{}, done: make(chan struct{}),
 	}
 	asked := s.begin(o)
-	defer s.finish(o)
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.orders, o.id)
+	}()
 	if !asked && !q.Follow {
 		return errcode.New(errcode.Unavailable, "", "cannot read output of %q: no host is connected", q.Service)
 	}
@@ -141,12 +147,6 @@ func (o *order) left(c *conn) {
 	}
 }
 
-func (s *Server) finish(o *order) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.orders, o.id)
-}
-
 // SendLog takes one host's answer to an order.
 func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.SendLogResponse]) error {
 	peer, err := s.cfg.PeerName(st.Context())
@@ -158,10 +158,7 @@ func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.Sen
 	var c *conn
 	for {
 		m, err := st.Recv()
-		if isEOF(err) {
-			if o != nil {
-				o.left(c)
-			}
+		if errors.Is(err, io.EOF) {
 			return st.SendAndClose(&pb.SendLogResponse{})
 		}
 		if err != nil {

@@ -1,8 +1,6 @@
 package hostrpc
 
 import (
-	"errors"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -20,8 +18,6 @@ const trust = 2 * time.Second
 // endedFor is for how long it is known of an instance that its host told of its
 // end, once the host speaks of it no more. Who watches looks each second.
 const endedFor = time.Minute
-
-func isEOF(err error) bool { return errors.Is(err, io.EOF) }
 
 // attached is one host that has attached since this process leads.
 type attached struct {
@@ -72,7 +68,7 @@ func (s *Server) join(h workload.Host, hello *pb.HostHello, turn int) *conn {
 	for _, o := range s.orders {
 		o.joinLate(c)
 	}
-	s.changedLocked()
+	s.changed.Notify()
 	s.log.Info("host is attached", "name", h.Name, "zone", h.Zone)
 	return c
 }
@@ -83,25 +79,21 @@ func (s *Server) leave(c *conn) {
 	defer s.mu.Unlock()
 	if a := s.hosts[c.name]; a != nil && a.conn == c {
 		a.conn = nil
-		s.changedLocked()
+		s.changed.Notify()
 		s.log.Info("host is no longer attached", "name", c.name) // the leader warns once it is lost
 	}
 }
 
-func (s *Server) heard(c *conn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if a := s.hosts[c.name]; a != nil && a.conn == c {
-		a.heard = s.cfg.Now()
-	}
-}
-
-// says takes in what a host says of itself as a whole.
-func (s *Server) says(c *conn, room *pb.HostRoom, leaving *pb.HostLeaving) {
+// updateHost records that a message arrived, with its disk status or departure notice, if any.
+func (s *Server) updateHost(c *conn, room *pb.HostRoom, leaving *pb.HostLeaving) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := s.hosts[c.name]
 	if a == nil || a.conn != c {
+		return
+	}
+	a.heard = s.cfg.Now()
+	if room == nil && leaving == nil {
 		return
 	}
 	if room != nil {
@@ -119,7 +111,7 @@ func (s *Server) says(c *conn, room *pb.HostRoom, leaving *pb.HostLeaving) {
 		a.snapshot = nil
 		c.end("")
 	}
-	s.changedLocked()
+	s.changed.Notify()
 }
 
 // report takes in what a host says; a full report replaces all.
@@ -154,7 +146,7 @@ func (s *Server) report(c *conn, r *pb.HostReport) {
 			}
 		}
 	}
-	s.changedLocked()
+	s.changed.Notify()
 }
 
 // forget drops what was told, before all is told anew; an end that was told stays
@@ -237,8 +229,4 @@ func (a *attached) state(now time.Time) workload.HostState {
 
 // Changed is closed at the next change of States. Silent and LiveFor grow
 // without one.
-func (s *Server) Changed() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.changed
-}
+func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }

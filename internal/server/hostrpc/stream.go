@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -38,16 +39,13 @@ type conn struct {
 	ip       string            // of the host's instances
 	verified map[string][]byte // payloads by token; used only by the receiving goroutine
 
-	mu      sync.Mutex
-	pending map[string]chan *pb.CommandResult // :: command → who waits
-
-	artifacts sync.Map // digests by the ID of the pending command that names them
+	pending sync.Map // pendingCommand by command ID
 }
 
 func newConn(name string) *conn {
 	return &conn{
 		name: name, out: make(chan *pb.AttachResponse, queued), gone: make(chan struct{}),
-		pending: map[string]chan *pb.CommandResult{}, verified: map[string][]byte{},
+		verified: map[string][]byte{},
 	}
 }
 
@@ -171,22 +169,11 @@ func (s *Server) receive(st stream, c *conn) error {
 		case m.GetReport() != nil:
 			s.report(c, m.GetReport())
 		case m.GetResult() != nil:
-			c.answer(m.GetResult())
-		case m.GetLeaving() != nil:
-			s.says(c, nil, m.GetLeaving())
-		case m.GetBeat().GetRoom() != nil:
-			s.says(c, m.GetBeat().GetRoom(), nil)
+			if p, ok := c.pending.LoadAndDelete(m.GetResult().GetId()); ok {
+				p.(pendingCommand).answer <- m.GetResult()
+			}
 		}
-		s.heard(c)
-	}
-}
-
-func (c *conn) answer(r *pb.CommandResult) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if who, ok := c.pending[r.GetId()]; ok {
-		delete(c.pending, r.GetId())
-		who <- r // has room for the one answer
+		s.updateHost(c, m.GetBeat().GetRoom(), m.GetLeaving())
 	}
 }
 
@@ -194,14 +181,14 @@ func (c *conn) answer(r *pb.CommandResult) {
 func (c *conn) put(ctx context.Context, m *pb.AttachResponse) error {
 	select {
 	case <-c.gone:
-		return errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", c.name, ErrAbsent)
+		return unreachable(c.name, ErrAbsent)
 	default:
 	}
 	select {
 	case c.out <- m:
 		return nil
 	case <-c.gone:
-		return errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", c.name, ErrAbsent)
+		return unreachable(c.name, ErrAbsent)
 	case <-ctx.Done():
 		return errcode.New(errcode.Unavailable, "", "cannot reach host %q, which does not take what is sent: %w", c.name, ctx.Err())
 	}
@@ -228,7 +215,7 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 				return serr
 			}
 		}
-		if isEOF(err) {
+		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
@@ -248,8 +235,8 @@ func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 		return errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
 	if c := s.connOf(host); c != nil {
-		for _, pending := range c.artifacts.Range {
-			if pending == digest {
+		for _, pending := range c.pending.Range {
+			if digest != "" && pending.(pendingCommand).artifact == digest {
 				return nil
 			}
 		}

@@ -1,4 +1,5 @@
-package daemon
+// Package standby lets a control-plane replica that is not the leader serve the API.
+package standby
 
 import (
 	"context"
@@ -9,7 +10,6 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
-	"os"
 	"time"
 
 	"connectrpc.com/connect"
@@ -21,60 +21,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
-// turned is told when this control begins to lead and when it ends: whoever
-// follows a leader that is none any more is sent to look for the other.
-func (c *controlRole) turned(leads bool) {
-	if leads {
-		c.hosts.Lead()
-		c.gateways.Lead()
-	} else {
-		const reason = "this control leads no more"
-		c.hosts.Depose(reason)
-		c.gateways.Dismiss(reason, "") // who is next is not known yet
-	}
-	switch {
-	case !c.shared():
-	case leads:
-		c.p.say("this control leads")
-	default:
-		c.p.say("this control leads no more")
-	}
+// Config configures a Proxy.
+type Config struct {
+	Name      string // of this replica
+	IsStandby func() bool
+	Leader    func() leader.Info
+	TLS       func() *tls.Config // returns a new client configuration with this replica's identity
 }
 
-// standing says for people what one that stands by knows.
-func standing(l leader.Info) string {
-	switch {
-	case l.Holder == "":
-		return "this control stands by, and knows of none that leads"
-	case l.LeaseAge >= heardFor:
-		return fmt.Sprintf("this control stands by: %s at %s led, and has not renewed its lease for %s", l.Holder, l.Address, l.LeaseAge.Round(time.Second))
-	}
-	return fmt.Sprintf("this control stands by: %s leads, at %s", l.Holder, l.Address)
-}
-
-// advertised is where others reach what listens here. A name is better than
-// an address that means every machine.
-func advertised(named, listening string) string {
-	if named != "" {
-		return named
-	}
-	host, port, err := net.SplitHostPort(listening)
-	if err != nil {
-		return listening
-	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		if name, err := os.Hostname(); err == nil {
-			return net.JoinHostPort(name, port)
-		}
-	}
-	return listening
-}
-
-// way leads to the leader: what only it knows (what runs, what is heard) is
-// asked of it by a control that stands by, on behalf of whom it has let in.
-// All else works on the store, and is answered here.
-type way struct {
-	c         *controlRole
+// Proxy forwards requests that need the leader's in-memory state, on behalf of the authenticated
+// caller. Requests that need only the store are served locally.
+type Proxy struct {
+	cfg       Config
 	transport *http.Transport
 	refuse    *connect.ErrorWriter
 }
@@ -87,17 +45,19 @@ const (
 	askLeader  = 10 * time.Second
 )
 
-func newWay(c *controlRole) *way {
-	w := &way{c: c, refuse: connect.NewErrorWriter()}
+// NewProxy returns a Proxy that connects on first use.
+func NewProxy(cfg Config) *Proxy {
+	w := &Proxy{cfg: cfg, refuse: connect.NewErrorWriter()}
 	w.transport = &http.Transport{DialTLSContext: w.dial, ForceAttemptHTTP2: true, IdleConnTimeout: time.Minute}
 	return w
 }
 
-func (w *way) close() { w.transport.CloseIdleConnections() }
+// Close closes idle connections to the leader.
+func (w *Proxy) Close() { w.transport.CloseIdleConnections() }
 
 // dial authenticates as control, the only role that may forward another principal's request.
-func (w *way) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	cfg := w.c.keys.ClientTLS(identity.Control)
+func (w *Proxy) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	cfg := w.cfg.TLS()
 	cfg.NextProtos = []string{"h2", "http/1.1"}
 	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialLeader}, Config: cfg}).DialContext(ctx, network, address)
 }
@@ -142,19 +102,18 @@ func live() map[string]bool { // :: procedure → goes on
 	}
 }
 
-// through passes on to the leader what is the leader's, while this control
-// stands by, and has everything else answered here.
-func (w *way) through(here http.Handler) http.Handler {
+// Wrap forwards leader-only procedures while this replica is a standby.
+func (w *Proxy) Wrap(here http.Handler) http.Handler {
 	procedures := live()
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		goesOn, theirs := procedures[r.URL.Path]
-		if !theirs || !w.c.shared() || w.c.leader.Leading() {
+		if !theirs || !w.cfg.IsStandby() {
 			here.ServeHTTP(rw, r)
 			return
 		}
-		leader := w.c.leader.Leader()
+		leader := w.cfg.Leader()
 		if leader.Address == "" || r.Header.Get(passed) != "" {
-			w.fail(rw, r, errors.New(standing(leader)))
+			w.fail(rw, r, errors.New(Describe(leader)))
 			return
 		}
 		if !goesOn {
@@ -166,11 +125,11 @@ func (w *way) through(here http.Handler) http.Handler {
 	})
 }
 
-func (w *way) proxy(address string) *httputil.ReverseProxy {
+func (w *Proxy) proxy(address string) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
-			p.Out.Header.Set(passed, processName())
+			p.Out.Header.Set(passed, w.cfg.Name)
 			p.Out.Header.Set(rpcauth.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
 		},
 		Transport: w.transport, FlushInterval: -1,
@@ -180,7 +139,7 @@ func (w *way) proxy(address string) *httputil.ReverseProxy {
 	}
 }
 
-func (w *way) fail(rw http.ResponseWriter, r *http.Request, why error) {
+func (w *Proxy) fail(rw http.ResponseWriter, r *http.Request, why error) {
 	err := errcode.New(errcode.Unavailable, "ask again in some seconds, or another control by --api; deploy, get, revisions and events work meanwhile",
 		"what runs is known to the leader only: %w", why)
 	// A caller that has gone is told nothing.

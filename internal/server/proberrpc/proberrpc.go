@@ -1,39 +1,22 @@
-package daemon
+// Package proberrpc translates between the probe scheduler and the prober protocol.
+package proberrpc
 
 import (
-	"context"
-	"net"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// probing has probers told what to look at by the discovery plane.
-func (c *controlRole) probing() ingest.Probing {
-	return ingest.Probing{
-		Admit: func(ctx context.Context, hello *pb.ProberHello) error {
-			return c.deploy.AdmitProber(ctx, hello.GetName(), wire.Epoch(hello.GetEpoch()))
-		},
-		Begin: func(hello *pb.ProberHello) (ingest.Prober, error) {
-			s, err := c.discovery.Prober(hello.GetName(), hello.GetZone())
-			if err != nil {
-				return nil, err
-			}
-			return proberStream{s}, nil
-		},
-	}
-}
+// Stream implements ingest.Prober for one connected prober.
+type Stream struct{ *scheduler.ProberStream }
 
-// proberStream says what the plane says by the wire's words.
-type proberStream struct{ *scheduler.ProberStream }
-
-func (s proberStream) News() (out []*pb.ProbeResponse) {
+// News returns the messages that are waiting to be sent to the prober.
+func (s Stream) News() (out []*pb.ProbeResponse) {
 	n := s.ProberStream.News()
 	if n.Assignment {
 		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.Version, Full: n.Full, Dropped: n.Dropped}
@@ -51,7 +34,8 @@ func (s proberStream) News() (out []*pb.ProbeResponse) {
 	return out
 }
 
-func (s proberStream) Take(m *pb.ProbeLooks) bool {
+// Take passes a batch of probe results to the scheduler.
+func (s Stream) Take(m *pb.ProbeLooks) bool {
 	looks := make([]scheduler.ProbeLook, len(m.GetLooks()))
 	for i, l := range m.GetLooks() {
 		looks[i] = scheduler.ProbeLook{
@@ -76,13 +60,4 @@ func resultOf(r pb.ProbeResult) eligibility.Result {
 		return eligibility.Refused
 	}
 	return eligibility.Refused + 1
-}
-
-// checkPort opens and closes a TCP connection.
-func checkPort(ctx context.Context, address string) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-	if err != nil {
-		return err
-	}
-	return conn.Close()
 }

@@ -1,0 +1,73 @@
+// Package population stores the number of view subscribers, so that a new leader knows how fast to
+// admit them and how many to wait for when they all reconnect.
+package population
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"maps"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+const (
+	loadTimeout    = 2 * time.Second
+	recordInterval = 2 * time.Second
+)
+
+var key = store.Key{Kind: service.KindPopulation, Name: "subscribers"}
+
+// Counts is the stored record.
+type Counts struct {
+	Subscribers int `json:"subscribers"`
+	// Services is the number of subscribers that the next leader must wait for, by service.
+	Services map[string]int `json:"services,omitempty"`
+}
+
+// Load returns the stored counts, or the zero value if they are missing or unreadable.
+func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts Counts) {
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+	defer cancel()
+	d, err := s.Get(ctx, key)
+	if err == nil {
+		err = json.Unmarshal(d.Body, &counts)
+	}
+	if err != nil && !errors.Is(err, store.ErrNotFound) && ctx.Err() == nil {
+		log.Warn("cannot read the subscriber count; admitting subscribers at the minimum rate", "error", err)
+	}
+	return counts
+}
+
+// Recorder keeps the stored counts current during a leader's term.
+type Recorder struct {
+	Subscribers func() int
+	Services    func() map[string]int
+	Commit      func(context.Context, []store.Write) error
+	Floor       admission.Floor
+	Log         *slog.Logger
+}
+
+// Run stores the counts whenever a service's count changes or the admission limit changes by 5%,
+// until ctx is done.
+func (r Recorder) Run(ctx context.Context, stored Counts) {
+	for retry.Sleep(ctx, recordInterval) {
+		now := Counts{Subscribers: r.Subscribers(), Services: r.Services()}
+		limit := r.Floor.Limit(stored.Subscribers)
+		change := r.Floor.Limit(now.Subscribers) - limit
+		if maps.Equal(now.Services, stored.Services) && 20*max(change, -change) < limit {
+			continue
+		}
+		body, _ := json.Marshal(now) // cannot fail for this type
+		if err := r.Commit(ctx, []store.Write{{Key: key, Any: true, Body: body}}); err != nil {
+			r.Log.Warn("cannot store the subscriber count", "error", err)
+			continue
+		}
+		stored = now
+	}
+}

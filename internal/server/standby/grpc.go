@@ -1,0 +1,75 @@
+package standby
+
+import (
+	"context"
+	"net/http"
+
+	"connectrpc.com/connect"
+	"google.golang.org/grpc"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
+)
+
+// Register serves the registry and resolve APIs to workloads, which use gRPC on the role listener.
+func (w *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, resolver *api.ResolveAPI) {
+	server := workloadServer{proxy: w, registry: registry, resolver: resolver}
+	fairleadv1.RegisterRegistryServiceServer(s, server)
+	fairleadv1.RegisterResolveServiceServer(s, server)
+}
+
+type workloadServer struct {
+	fairleadv1.UnimplementedRegistryServiceServer
+	fairleadv1.UnimplementedResolveServiceServer
+	proxy    *Proxy
+	registry *api.RegistryAPI
+	resolver *api.ResolveAPI
+}
+
+func (r workloadServer) Register(ctx context.Context, m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
+	return answer(ctx, r.proxy, m, r.registry.Register)
+}
+
+func (r workloadServer) RenewLease(ctx context.Context, m *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
+	return answer(ctx, r.proxy, m, r.registry.RenewLease)
+}
+
+func (r workloadServer) Deregister(ctx context.Context, m *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
+	return answer(ctx, r.proxy, m, r.registry.Deregister)
+}
+
+func (r workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveRequest) (*fairleadv1.ResolveResponse, error) {
+	return answer(ctx, r.proxy, m, r.resolver.Resolve)
+}
+
+type method[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
+
+// answer asks here, or the leader where this control stands by.
+func answer[Req, Resp any](ctx context.Context, w *Proxy, m *Req, here method[Req, Resp]) (*Resp, error) {
+	req := connect.NewRequest(m)
+	if !w.cfg.IsStandby() {
+		resp, err := here(ctx, req)
+		if err != nil {
+			return nil, errcode.ToGRPC(api.Coded(err))
+		}
+		return resp.Msg, nil
+	}
+	leader := w.cfg.Leader()
+	if leader.Address == "" {
+		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "ask again in some seconds, or another control", "%s", Describe(leader)))
+	}
+	ctx, cancel := context.WithTimeout(ctx, askLeader)
+	defer cancel()
+	req.Header().Set(passed, w.cfg.Name)
+	req.Header().Set(rpcauth.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
+	procedure, _ := grpc.Method(ctx) // gRPC and Connect use the same paths
+	client := connect.NewClient[Req, Resp](&http.Client{Transport: w.transport}, "https://"+leader.Address+procedure)
+	resp, err := client.CallUnary(ctx, req)
+	if err != nil {
+		return nil, errcode.ToGRPC(errcode.FromConnect(err))
+	}
+	return resp.Msg, nil
+}
