@@ -49,8 +49,13 @@ const (
 func (s *alertSet) checkView(name string, lost bool, guards []GuardState, eval *evaluate.Evaluator) {
 	unknown, total := eval.Unseen(name)
 	if lost {
+		registered := 0
+		for _, n := range eval.Counts(name) {
+			registered += n
+		}
 		s.raise(name, newAlert(ReasonNoHealthyInstances,
-			"No healthy instances. Run `fairlead explain {service}`.", "service", name))
+			"No healthy instances (0/{total}). Run `fairlead explain {service}`.",
+			"total", registered, "service", name))
 	} else {
 		s.resolve(name, ReasonNoHealthyInstances)
 	}

@@ -104,7 +104,9 @@ func (r *Reporter) Take(number uint64, seen []outcome.Observation) bool {
 	t.mu.Unlock()
 	t.ingest.Discard(outcome.NotAllowed, forbidden)
 	t.ingest.Outcomes(r.r, evidence.Batch{Number: number, Caller: r.from, Rows: r.rows})
-	clear(r.rows) // release the timings
+	for i := range r.rows {
+		r.rows[i].Timing = nil // do not retain it
+	}
 	if slices.ContainsFunc(seen, func(o outcome.Observation) bool { return o.Refused > 0 }) {
 		t.hurry()
 	}
