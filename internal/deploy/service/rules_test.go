@@ -75,7 +75,8 @@ func calm(s *Snapshot) *World {
 }
 
 // alive gives the first revision and its route the identity of a life.
-func alive(s *Snapshot, minted string) {
+func alive(s *Snapshot, w *World, minted string) {
+	w.Instances["s-00001.0"][0].Minted, w.Of["s"][0].Minted = minted, minted
 	s.Revisions[0].Value.Minted = minted
 	s.Routes.Value.Plan = s.CatalogRoutes()
 }
@@ -322,25 +323,25 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: workload.InstanceLive})
 		}, kind: WorkStrays},
 		"a process of an earlier life of a slot's name": {edit: func(s *Snapshot, w *World) {
-			alive(s, "new")
+			alive(s, w, "new")
 			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: workload.InstanceLive})
 		}, kind: WorkStrays},
 		"a process of an earlier life that a gateway may still route to": {edit: func(s *Snapshot, w *World) {
-			alive(s, "new")
+			alive(s, w, "new")
 			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: workload.InstanceLive})
 			was := to("s-00001")
 			was.Splits[0].Minted = []string{"old"}
 			s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: was}}
 			w.Gateways = []KnownGateway{member("g1", 8, 7)}
 		}},
-		"a process from before there were identities": {edit: func(s *Snapshot, _ *World) { alive(s, "new") }},
+		"a process with the revision's UID": {edit: func(s *Snapshot, w *World) { alive(s, w, "new") }},
 		"a slot in which only an earlier life of its name runs": {edit: func(s *Snapshot, w *World) {
-			alive(s, "new")
+			alive(s, w, "new")
 			w.Instances["s-00001.0"][0].Minted = "old"
 		}, kind: WorkSlots, revision: "s-00001"},
-		"routes that name no life": {edit: func(s *Snapshot, _ *World) {
+		"routes that name no life": {edit: func(s *Snapshot, w *World) {
 			was := s.Routes.Value.Plan
-			alive(s, "new")
+			alive(s, w, "new")
 			s.Routes.Value.Plan = was
 		}, kind: WorkRoutes},
 		"a process of a revision that only a gateway knows": {edit: func(s *Snapshot, w *World) {

@@ -39,7 +39,7 @@ func (h *Held) Heed(e view.Epoch, r Rules) (*Held, Taken, error) {
 	return next, Taken{Foreign: foreign}, nil
 }
 
-// Take makes what is held after d, by the rules of the package comment. On an
+// Take makes what is held after d, by the rules documented on [Held]. On an
 // error h stands: one that wraps ErrBase or ErrDigest is answered by asking for
 // a full table, any other by leaving this sender.
 func (h *Held) Take(d Delta, r Rules) (*Held, Taken, error) {

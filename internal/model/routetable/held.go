@@ -12,6 +12,12 @@ import (
 // Held is everything that a client of the route view holds: what the plane
 // told it, what it serves by, and why the two differ. It is immutable; [Held.Take]
 // and [Held.Heed] make new ones. The nil Held holds nothing.
+//
+//   - Within an incarnation, versions and epochs never decrease.
+//   - Another incarnation is accepted only as a full table over an authenticated stream.
+//   - Only a tombstone removes a route. A route that is merely absent is served as an orphan.
+//   - If a route is rejected, its predecessor is served and the rest of the table is applied.
+//   - Orphans and predecessors lose the host names that another service now claims.
 type Held struct {
 	told     *Table
 	serving  *Table

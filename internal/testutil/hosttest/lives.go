@@ -80,18 +80,3 @@ func anotherLifeSpared(t *testing.T, f *fixture) {
 	}
 	f.awaitNone(t, a.Slot)
 }
-
-// noIdentity: processes and commands from before there were identities.
-func noIdentity(t *testing.T, f *fixture) {
-	a := f.assignment(Serves, "hello-00001.0")
-	f.assign(t, a)
-	first := f.awaitLive(t, a.Slot)
-	f.assign(t, of("new", a))
-	f.assign(t, f.assignment(Serves, "hello-00001.1")) // what follows is seen after it
-	f.awaitLive(t, "hello-00001.1")
-	if list := f.instances(a.Slot); !slices.ContainsFunc(list, func(i workload.Instance) bool { return i.ID == first.ID }) || len(list) != 1 {
-		t.Errorf("%s was replaced by %+v", first.ID, list)
-	}
-	f.stop(t, a.Slot) // names no life
-	f.awaitNone(t, a.Slot)
-}

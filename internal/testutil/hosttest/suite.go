@@ -71,7 +71,6 @@ func Run(t *testing.T, open func(t *testing.T) World) {
 		{"AnAssignmentOfAnotherLifeOfASlotsNameReplacesTheProcessAtOnce", anotherLifeReplaces},
 		{"WhatCannotRunBesideAnotherWaitsForTheEndOfAnEarlierLife", exclusiveLifeWaits},
 		{"AStopOfAnotherLifeOfASlotsNameChangesNothing", anotherLifeSpared},
-		{"WhatHasNoIdentityIsOfAnyLife", noIdentity},
 		{"PrepareRefusesACommandThatDoesNotExist", prepareMissing},
 		{"PrepareRunsNothing", prepareRunsNothing},
 		{"ACommandToAnUnknownHostFails", unknownHost},

@@ -47,8 +47,7 @@ func newLedger(t *rapid.T) *ledger {
 // revision, in its life.
 func mayLease(c dispatch.Command) bool {
 	s := c.Rules.Splits[0]
-	return s.Allowed[0] == c.Instance.Revision &&
-		(s.Minted[0] == c.Instance.Minted || s.Minted[0] == "" || c.Instance.Minted == "")
+	return s.Allowed[0] == c.Instance.Revision && s.Minted[0] == c.Instance.Minted
 }
 
 // checkGrant holds the promises about one lease.

@@ -56,10 +56,10 @@ func TestSplitsThatShareAGroupGiveLeasesOnlyToWhatAllOfThemAllow(t *testing.T) {
 
 func TestSplitsThatShareAGroupGiveLeasesOnlyToTheLifeThatAllOfThemAllow(t *testing.T) {
 	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
-		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, Minted: []string{"", "2"}},
+		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, Minted: []string{"1", "2"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "a"}, Minted: []string{"2"}},
 	}})["g"]
-	if !r.Allows("b", "2") || r.Allows("b", "1") || !r.Allows("b", "") || !r.Allows("a", "1") {
+	if !r.Allows("b", "2") || r.Allows("b", "1") || r.Allows("b", "") || !r.Allows("a", "1") {
 		t.Errorf("the rules are %+v", r)
 	}
 }

@@ -128,6 +128,9 @@ func (w *world) table(f []string) error {
 			revision, minted, _ := strings.Cut(who, "@")
 			s.Allowed, s.Minted = append(s.Allowed, revision), append(s.Minted, minted)
 		}
+		if !strings.Contains(p[1], "@") {
+			s.Minted = nil
+		}
 		route.Splits = append(route.Splits, s)
 	}
 	w.apply(v, route)
@@ -338,7 +341,11 @@ func (w *world) draw([]string) error {
 func allowed(r *dispatch.Rules) string {
 	var out []string
 	for i, name := range r.Splits[0].Allowed {
-		if minted := r.Splits[0].Minted[i]; r.Allows(name, minted) {
+		minted := ""
+		if uids := r.Splits[0].Minted; uids != nil {
+			minted = uids[i]
+		}
+		if r.Allows(name, minted) {
 			out = append(out, withLife(name, minted))
 		}
 	}
