@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 type logsCmd struct {
@@ -59,7 +60,7 @@ func (cmd *logsCmd) Run(c *call) error {
 func (c *call) backWithin(d time.Duration) *client {
 	ctx, cancel := context.WithTimeout(c.ctx, d)
 	defer cancel()
-	pause(ctx)
+	retry.Sleep(ctx, reconnectDelay)
 	return c.again(ctx)
 }
 

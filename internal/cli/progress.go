@@ -13,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 type waitFlags struct {
@@ -65,7 +66,7 @@ func (c *call) follow(cl *client, f following) error {
 			p.note("the API is gone; waiting for it to come back")
 		}
 		lost = err
-		pause(ctx)
+		retry.Sleep(ctx, reconnectDelay)
 		if cl = c.again(ctx); cl != nil {
 			lost = nil
 			defer cl.close()
@@ -124,20 +125,13 @@ func (c *call) again(ctx context.Context) *client {
 		if cl, err := c.dial(); err == nil {
 			return cl
 		}
-		pause(ctx)
+		retry.Sleep(ctx, reconnectDelay)
 	}
 	return nil
 }
 
-// pause stands between two questions to an API that is away, and ends with ctx.
-func pause(ctx context.Context) {
-	t := time.NewTimer(200 * time.Millisecond)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}
+// reconnectDelay separates attempts to reach an unavailable API.
+const reconnectDelay = 200 * time.Millisecond
 
 // watch follows on one connection. It returns the end, or why there is none.
 func (c *call) watch(ctx context.Context, cl *client, f following, p *progress) (*fairleadv1.DeploymentEnd, error) {

@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 func TestARestartKeepsThePollPort(t *testing.T) {
@@ -40,7 +42,7 @@ func TestASecondGatewayOnAFolderIsRefused(t *testing.T) {
 	_, err := gateway.New(gateway.Config{
 		Name: "g2", Session: "s2", Dir: r.dir, Tables: &tables{}, Public: "127.0.0.1:0", Poll: "127.0.0.1:0",
 	})
-	if err == nil || !strings.Contains(err.Error(), "another gateway uses it") {
+	if !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("the second gateway: %v", err)
 	}
 }

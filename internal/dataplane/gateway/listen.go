@@ -12,7 +12,7 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/sys/unix"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // lockFolder makes the folder and locks it for as long as the file is open.
@@ -20,13 +20,9 @@ func lockFolder(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot make the gateway's folder: %w", err)
 	}
-	f, err := os.OpenFile(filepath.Join(dir, "gateway.lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := fsutil.OpenLocked(filepath.Join(dir, "gateway.lock"), fsutil.TryLock)
 	if err != nil {
-		return nil, fmt.Errorf("cannot open the lock of the gateway's folder: %w", err)
-	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		err = fmt.Errorf("cannot lock the gateway's folder %s: another gateway uses it: %w", dir, err)
-		return nil, errors.Join(err, f.Close())
+		return nil, fmt.Errorf("cannot lock the gateway directory %s: %w", dir, err)
 	}
 	return f, nil
 }
@@ -62,25 +58,10 @@ func listenPoll(addr, dir string, log *slog.Logger) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen for hosts: %w", err)
 	}
-	if err := keepPort(file, l.Addr()); err != nil {
+	if err := fsutil.RewriteFile(file, fmt.Appendln(nil, l.Addr().(*net.TCPAddr).Port)); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
-}
-
-func keepPort(file string, a net.Addr) error {
-	_, port, err := net.SplitHostPort(a.String())
-	if err != nil {
-		return fmt.Errorf("cannot keep the poll port: %w", err)
-	}
-	tmp := file + ".new"
-	if err := os.WriteFile(tmp, []byte(port+"\n"), 0o600); err != nil {
-		return fmt.Errorf("cannot keep the poll port: %w", err)
-	}
-	if err := os.Rename(tmp, file); err != nil {
-		return fmt.Errorf("cannot keep the poll port: %w", err)
-	}
-	return nil
 }
 
 // upgrades are the callers' connections that were taken over from the server,

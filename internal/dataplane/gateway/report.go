@@ -3,12 +3,12 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 )
 
 const (
@@ -112,11 +112,7 @@ type reporting struct {
 }
 
 func report(ctx context.Context, address string, dial []grpc.DialOption) (*reporting, error) {
-	target := address
-	if !strings.Contains(target, "://") && !strings.HasPrefix(target, "unix:") {
-		target = "passthrough:///" + target
-	}
-	conn, err := grpc.NewClient(target, dial...)
+	conn, err := grpc.NewClient(reconnect.DialTarget(address), dial...)
 	if err != nil {
 		return nil, fmt.Errorf("cannot dial control %s: %w", address, err)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // reconciler plans the work of every service and runs at most one worker for each.
@@ -186,7 +187,7 @@ func (r *reconciler) pause(s *service.Snapshot, failure string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p := r.pauses[s.Service]
-	p.pause = min(max(2*p.pause, firstPause), longestPause)
+	p.pause = retry.Double(p.pause, firstPause, longestPause)
 	if failure == "" {
 		p.pause = firstPause
 	}

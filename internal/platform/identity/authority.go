@@ -198,6 +198,3 @@ func (a *Authority) Fingerprint() string { return credential.Fingerprint(a.cert)
 
 // Bundle is the authority's certificate, in PEM.
 func (a *Authority) Bundle() []byte { return credential.EncodeCerts(a.cert) }
-
-// NotAfter is when the authority itself ends.
-func (a *Authority) NotAfter() time.Time { return a.cert.NotAfter }

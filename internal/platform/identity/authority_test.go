@@ -119,7 +119,7 @@ func TestAnAuthorityIsMadeOnceAndIsTheSameAfterwards(t *testing.T) {
 	if first.Fingerprint() != second.Fingerprint() || len(first.Fingerprint()) != 64 || string(first.Bundle()) != string(second.Bundle()) {
 		t.Errorf("%s became %s", first.Fingerprint(), second.Fingerprint())
 	}
-	if years := time.Until(first.NotAfter()).Hours() / 24 / 365; years < 9.99 || years > 10.01 {
+	if years := time.Until(first.cert.NotAfter).Hours() / 24 / 365; years < 9.99 || years > 10.01 {
 		t.Errorf("the authority lasts %.2f years", years)
 	}
 	if _, err := openClose(t, dir, AuthorityOptions{TrustDomain: "other"}); err == nil || !strings.Contains(err.Error(), `not of trust domain "other"`) {
@@ -232,8 +232,8 @@ func TestAnIdentityEndsNoLaterThanItsAuthority(t *testing.T) {
 	a := newAuthority(t, c.now)
 	c.add(authorityLifetime - 24*time.Hour)
 	k := newRole(t, a, Host, "h", c.now)
-	if !k.current.Leaf.NotAfter.Equal(a.NotAfter()) {
-		t.Errorf("%v, %v", k.current.Leaf.NotAfter, a.NotAfter())
+	if !k.current.Leaf.NotAfter.Equal(a.cert.NotAfter) {
+		t.Errorf("%v, %v", k.current.Leaf.NotAfter, a.cert.NotAfter)
 	}
 	c.add(48 * time.Hour)
 	var clock *credential.ClockError

@@ -3,7 +3,11 @@
 // intervals, and at its return. It logs nothing itself. Read [Outage].
 package logthrottle
 
-import "time"
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
 
 // Moment is how long a stream may be away before that is spoken of: who is at its
 // other end starts anew within that.
@@ -33,7 +37,7 @@ func (o *Outage) Failed(now time.Time) bool {
 	if now.Before(o.next) {
 		return false
 	}
-	o.wait = min(max(2*o.wait, first), most)
+	o.wait = retry.Double(o.wait, first, most)
 	o.next = now.Add(o.wait)
 	return true
 }

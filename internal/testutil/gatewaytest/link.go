@@ -35,7 +35,7 @@ func (l *link) run() {
 	s := l.g.sim
 	for l.p.ctx.Err() == nil {
 		s.mu.Lock()
-		wake := s.wake
+		wake := s.wake.Wait()
 		wait, admit := l.stepLocked(time.Now())
 		hello := l.g.helloLocked()
 		runs, cuts := l.g.runs, l.g.cuts

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -34,7 +35,7 @@ type SimPort struct {
 	offered map[view.Version]string // :: version offered → its digest
 	states  []*simState             // ordered by name
 	links   []*link                 // ordered by name
-	changed chan struct{}
+	changed notify.Broadcast
 }
 
 type simState struct {
@@ -80,7 +81,7 @@ func (p *SimPort) States() []routing.GatewayState {
 func (p *SimPort) Changed() <-chan struct{} {
 	p.sim.mu.Lock()
 	defer p.sim.mu.Unlock()
-	return p.changed
+	return p.changed.Wait()
 }
 
 // Close ends the port as the death of its controller does.
@@ -135,8 +136,7 @@ func (p *SimPort) forgetLocked(name string) {
 }
 
 func (p *SimPort) changedLocked() {
-	close(p.changed)
-	p.changed = make(chan struct{})
+	p.changed.Notify()
 }
 
 // quietLocked begins the silence of a gateway at every port.

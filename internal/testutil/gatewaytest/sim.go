@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -18,7 +19,7 @@ type Sim struct {
 	mu       sync.Mutex
 	gateways []*Gateway // ordered by name
 	ports    []*SimPort
-	wake     chan struct{} // closed at any change
+	wake     notify.Broadcast
 	ctx      context.Context
 	cancel   context.CancelFunc
 	links    sync.WaitGroup
@@ -27,7 +28,7 @@ type Sim struct {
 
 // NewSim makes a set with running gateways of these names. Close ends it.
 func NewSim(names ...string) *Sim {
-	s := &Sim{wake: make(chan struct{})}
+	s := &Sim{}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	for _, name := range names {
 		s.Add(name)
@@ -90,7 +91,7 @@ func (s *Sim) MayRoute() []*routetable.Table {
 func (s *Sim) Attach(cfg PortConfig) *SimPort {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p := &SimPort{sim: s, cfg: cfg, offered: map[view.Version]string{}, changed: make(chan struct{})}
+	p := &SimPort{sim: s, cfg: cfg, offered: map[view.Version]string{}}
 	p.ctx, p.cancel = context.WithCancel(s.ctx)
 	s.ports = append(s.ports, p)
 	for _, g := range s.gateways {
@@ -107,8 +108,7 @@ func (s *Sim) connectLocked(g *Gateway, p *SimPort) {
 }
 
 func (s *Sim) wakeLocked() {
-	close(s.wake)
-	s.wake = make(chan struct{})
+	s.wake.Notify()
 }
 
 // change does f under the lock and wakes every link.

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -65,7 +66,7 @@ type Command struct {
 type Sim struct {
 	mu      sync.Mutex
 	hosts   map[string]*simHost // :: host name → host
-	changed chan struct{}
+	changed notify.Broadcast
 	behave  func(host string, a service.Assignment) Behaviour
 	minted  int
 	log     []Command
@@ -93,9 +94,8 @@ type simHost struct {
 // NewSim makes a fleet whose hosts are connected and run nothing.
 func NewSim(hosts ...workload.Host) *Sim {
 	s := &Sim{
-		hosts:   map[string]*simHost{},
-		changed: make(chan struct{}),
-		behave:  func(string, service.Assignment) Behaviour { return Behaviour{} },
+		hosts:  map[string]*simHost{},
+		behave: func(string, service.Assignment) Behaviour { return Behaviour{} },
 	}
 	for _, h := range hosts {
 		s.hosts[h.Name] = &simHost{
@@ -177,12 +177,11 @@ func (h *simHost) instances() []workload.Instance {
 func (s *Sim) Changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.changed
+	return s.changed.Wait()
 }
 
 func (s *Sim) changedLocked() {
-	close(s.changed)
-	s.changed = make(chan struct{})
+	s.changed.Notify()
 }
 
 // Prepare is part of the port.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // simSlot is one slot: what is asked for, and at most two processes that run
@@ -215,7 +216,7 @@ func (s *Sim) exitLocked(h *simHost, sl *simSlot, p *simProc, status string) {
 		return
 	}
 	sl.restarts++
-	sl.backoff = min(max(backoffFirst, 2*sl.backoff), backoffMost)
+	sl.backoff = retry.Double(sl.backoff, backoffFirst, backoffMost)
 	sl.pending = time.AfterFunc(sl.backoff, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // Target is one instance that is to be looked at.
@@ -195,12 +196,8 @@ func (p *Prober) look(ctx context.Context, w *watched) {
 		p.lookAround(ctx, w)
 	}
 	p.tell(ctx, w, l)
-	if l.Result == eligibility.Refused && t.Alone {
-		select {
-		case <-ctx.Done():
-		case <-time.After(secondLook):
-			p.tell(ctx, w, t.look(ctx, p.cfg.Dial))
-		}
+	if l.Result == eligibility.Refused && t.Alone && retry.Sleep(ctx, secondLook) {
+		p.tell(ctx, w, t.look(ctx, p.cfg.Dial))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -101,7 +101,7 @@ func (r *Role) Run(ctx context.Context) error {
 			r.log.Warn("no stream to control; looks are made and told to nobody", "address", address, "error", err, "for", away.For(now).Round(time.Second))
 		}
 		if turn%len(r.cfg.Control) == len(r.cfg.Control)-1 { // otherwise the next address may lead
-			sleep(ctx, rand.N(redialMost))
+			retry.Sleep(ctx, retry.FullJitter(redialMost))
 		}
 	}
 	return nil
@@ -243,7 +243,7 @@ func (r *Role) send(ctx context.Context, s Stream) {
 				return // the receiver says why
 			}
 		case <-r.out.some:
-			if !sleep(ctx, gather) {
+			if !retry.Sleep(ctx, gather) {
 				return
 			}
 			for looks := r.out.take(); len(looks) > 0; looks = r.out.take() {
@@ -253,16 +253,5 @@ func (r *Role) send(ctx context.Context, s Stream) {
 				number++
 			}
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

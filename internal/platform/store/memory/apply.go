@@ -101,8 +101,7 @@ func (b *Backend) commitLocked(a store.Apply, digest store.Digest) {
 	b.identities[a.ID] = done
 	b.ages = append(b.ages, done)
 	b.pruneLocked()
-	close(b.wake)
-	b.wake = make(chan struct{})
+	b.wake.Notify()
 }
 
 // writeLocked does one write and reports whether it changed anything.

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -43,8 +44,8 @@ type Backend struct {
 	// identities :: Apply ID → what it did; ages lists them, oldest first.
 	identities map[string]identity
 	ages       []identity
-	// wake is closed and replaced by each commit.
-	wake chan struct{}
+	// wake is notified by each commit.
+	wake notify.Broadcast
 }
 
 type entry struct {
@@ -76,7 +77,6 @@ func New(o Options) *Backend {
 		options:    o,
 		documents:  map[string]map[string]store.Document{},
 		identities: map[string]identity{},
-		wake:       make(chan struct{}),
 	}
 }
 

@@ -80,7 +80,7 @@ func (w *watcher) take(ctx context.Context) (store.Commit, <-chan struct{}, erro
 		return store.Commit{}, nil, b.tooOldLocked(w.from)
 	}
 	if w.from == b.sequence {
-		return store.Commit{}, b.wake, nil
+		return store.Commit{}, b.wake.Wait(), nil
 	}
 	c := b.log[w.from-b.floor].commit
 	c.Changes = slices.Clone(c.Changes)

@@ -14,14 +14,14 @@ import (
 // follow is the following goroutine: it brings what any process commits into
 // the feed, on a connection of its own. It ends with the store.
 func (s *Store) follow() {
-	pause := pauses{}
+	pause := newBackoff()
 	lost := false
 	for !s.isClosed() {
 		err := s.followOnce(func() {
 			if lost {
 				s.options.Log.Info("the store's log can be followed again", "store", s.place())
 			}
-			lost, pause = false, pauses{}
+			lost, pause = false, newBackoff()
 		})
 		if s.isClosed() {
 			return
@@ -30,7 +30,7 @@ func (s *Store) follow() {
 			lost = true
 			s.options.Log.Warn("the store's log cannot be followed; watchers wait", "store", s.place(), "error", err)
 		}
-		pause.wait(s.alive)
+		pause.Sleep(s.alive)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
@@ -69,14 +70,14 @@ func (e *lostCommit) landed(found map[string]done) bool {
 
 // lookupUntil tries until it has an answer, or ctx ends.
 func (s *Store) lookupUntil(ctx context.Context, group []*queue.Request) (map[string]done, error) {
-	pause := pauses{}
+	pause := newBackoff()
 	for {
 		found, err := s.lookup(ctx, group)
 		if err == nil {
 			return found, nil
 		}
 		s.dropConnection()
-		if s.isClosed() || !pause.wait(ctx) {
+		if s.isClosed() || !pause.Sleep(ctx) {
 			return nil, err
 		}
 	}
@@ -111,18 +112,6 @@ func (s *Store) lookup(ctx context.Context, group []*queue.Request) (map[string]
 	return found, nil
 }
 
-// pauses between attempts grow from 20 ms to 1 s.
-type pauses struct{ next time.Duration }
-
-// wait says false where ctx ended first.
-func (p *pauses) wait(ctx context.Context) bool {
-	p.next = min(max(2*p.next, 20*time.Millisecond), time.Second)
-	timer := time.NewTimer(p.next)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+func newBackoff() retry.Backoff {
+	return retry.Backoff{Initial: 20 * time.Millisecond, Max: time.Second}
 }

@@ -29,7 +29,7 @@ func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error)
 // awaitLog retries until it has read commits after from. If the server has lost them, the follow
 // goroutine invalidates the feed, which cancels ctx.
 func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Commit, err error) {
-	var pause pauses
+	pause := newBackoff()
 	for {
 		err = s.reading(ctx, func(ctx context.Context) (err error) {
 			commits, _, err = s.readLog(ctx, s.pool, from)
@@ -40,7 +40,7 @@ func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Comm
 			return commits, nil
 		case errors.Is(err, store.ErrTooOld), errors.Is(err, store.ErrClosed), errors.Is(err, dataformat.ErrIncompatible):
 			return nil, err
-		case !pause.wait(ctx):
+		case !pause.Sleep(ctx):
 			return nil, ctx.Err()
 		}
 	}
