@@ -136,3 +136,18 @@ func TestAHostThatAGatewayHearsIsNotRetired(t *testing.T) {
 		}
 	})
 }
+
+func TestAssessHosts_ReportsLoadAndExpiredHosts(t *testing.T) {
+	inRegion(t, 1, func(r *rig) {
+		c := r.start(options{})
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.serves(10*time.Second, "hello", "hello-00001")
+		r.hosts.Disconnect("b")
+		time.Sleep(time.Minute)
+		var w service.World
+		c.AssessHosts(&w)
+		if w.Gone["a"] || !w.Gone["b"] || w.Load["a"] == 0 || w.Poor("a") != "" {
+			t.Errorf("gone = %v, load = %v, poor = %q", w.Gone, w.Load, w.Poor("a"))
+		}
+	})
+}
