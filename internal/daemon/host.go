@@ -3,13 +3,11 @@ package daemon
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"time"
 
 	"google.golang.org/grpc"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
@@ -47,7 +45,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	}
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: cfg.zone, Dir: folder, Control: cfg.Servers, DialControl: toControl(h.keys, cfg.Servers),
-		Identities: certs.Issuer{Issue: issuer(h.keys, cfg.Servers), Bundle: h.keys.Bundle}, Plane: cfg.Servers,
+		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), Plane: cfg.Servers,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
@@ -60,31 +58,6 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	p.ops.Check("disk of host "+cfg.Name, h.host.Health)
 	h.member = enroll.New(cfg.Config, h.keys, h.host.Connected, p.log, p.ops)
 	return h, nil
-}
-
-// issuer asks the first control that answers for the identity of a service.
-func issuer(keys *identity.Keystore, controls []string) func(context.Context, string, []byte) ([]byte, []byte, error) {
-	return func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
-		for _, address := range controls {
-			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
-				return cert, bundle, err
-			}
-		}
-		return nil, nil, err
-	}
-}
-
-func issueAt(ctx context.Context, keys *identity.Keystore, address, service string, csr []byte) (cert, bundle []byte, err error) {
-	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot dial control: %w", err)
-	}
-	defer func() { err = errors.Join(err, conn.Close()) }()
-	m, err := fairleadv1.NewIdentityServiceClient(conn).IssueService(ctx, &fairleadv1.IssueServiceRequest{Service: service, CsrPem: csr})
-	if err != nil {
-		return nil, nil, errcode.FromGRPC(err)
-	}
-	return m.GetCertificatePem(), m.GetBundlePem(), nil
 }
 
 // serve adopts what runs and keeps it running.

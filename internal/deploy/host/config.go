@@ -88,30 +88,6 @@ type Timing struct {
 	KeepArtifact time.Duration // an unused artifact is kept; zero means 10 min
 }
 
-func (t Timing) withDefaults() Timing {
-	for _, d := range []struct {
-		field *time.Duration
-		value time.Duration
-	}{
-		{&t.BackoffFirst, 100 * time.Millisecond},
-		{&t.BackoffMost, 30 * time.Second},
-		{&t.BackoffReset, 10 * time.Second},
-		{&t.Withdraw, 15 * time.Second},
-		{&t.Kill, 10 * time.Second},
-		{&t.PortRest, 10 * time.Minute},
-		{&t.Look, time.Second},
-		{&t.Redial, time.Second},
-		{&t.DeafFor, 30 * time.Second},
-		{&t.Identities, 5 * time.Second},
-		{&t.KeepArtifact, 10 * time.Minute},
-	} {
-		if *d.field == 0 {
-			*d.field = d.value
-		}
-	}
-	return t
-}
-
 func (c Config) withDefaults() (Config, error) {
 	if !statedir.SafeName.MatchString(c.Name) {
 		return c, errcode.New(errcode.Invalid, "", "cannot make host %q: the name is not letters, digits, dots, dashes and underscores", c.Name)
@@ -145,4 +121,19 @@ func (c Config) withDefaults() (Config, error) {
 		return c, errcode.New(errcode.Invalid, "", "cannot make host %q: ports %d to %d are no range", c.Name, c.PortFirst, c.PortLast)
 	}
 	return c, nil
+}
+
+func (t Timing) withDefaults() Timing {
+	t.BackoffFirst = cmp.Or(t.BackoffFirst, 100*time.Millisecond)
+	t.BackoffMost = cmp.Or(t.BackoffMost, 30*time.Second)
+	t.BackoffReset = cmp.Or(t.BackoffReset, 10*time.Second)
+	t.Withdraw = cmp.Or(t.Withdraw, 15*time.Second)
+	t.Kill = cmp.Or(t.Kill, 10*time.Second)
+	t.PortRest = cmp.Or(t.PortRest, 10*time.Minute)
+	t.Look = cmp.Or(t.Look, time.Second)
+	t.Redial = cmp.Or(t.Redial, time.Second)
+	t.DeafFor = cmp.Or(t.DeafFor, 30*time.Second)
+	t.Identities = cmp.Or(t.Identities, 5*time.Second)
+	t.KeepArtifact = cmp.Or(t.KeepArtifact, 10*time.Minute)
+	return t
 }

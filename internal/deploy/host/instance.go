@@ -56,20 +56,12 @@ func (in *instance) slot() string { return in.rec.Assignment.Slot }
 
 func (in *instance) runs() bool { return in.state != workload.InstanceExited }
 
-// lookNow has the instance looked at without waiting for the next turn.
-func (in *instance) lookNow() {
-	select {
-	case in.poke <- struct{}{}:
-	default: // it is about to be looked at anyway
-	}
-}
-
 // tend starts what an instance needs as long as it runs: one goroutine waits
 // for its end, one looks whether it is live.
 func (sv *supervisor) tend(in *instance) {
 	sv.credits.Add(credits.Instance{
 		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainOf(in),
-		Token: in.token, Recheck: in.lookNow,
+		Token: in.token, Recheck: func() { wake(in.poke) },
 	}, in.wasLive)
 	sv.workers.Go(func() { sv.awaitEnd(in) })
 	sv.workers.Go(func() { sv.look(in) })

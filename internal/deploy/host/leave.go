@@ -89,10 +89,8 @@ func (c *controlClient) tellStopped() {
 	if !connected {
 		return
 	}
-	late := time.NewTimer(time.Second)
-	defer late.Stop()
 	select {
 	case <-c.departure.detached:
-	case <-late.C:
+	case <-time.After(time.Second):
 	}
 }

@@ -24,24 +24,17 @@ func newOutgoing() outgoing {
 	return outgoing{dirty: map[string]bool{}, gone: map[string]bool{}, some: make(chan struct{}, 1)}
 }
 
-func (o *outgoing) stir() {
-	select {
-	case o.some <- struct{}{}:
-	default: // the reporter is awake
-	}
-}
-
 // touchLocked has the leader told of an instance.
 func (o *outgoing) touchLocked(in *instance) {
 	o.dirty[in.rec.ID] = true
-	o.stir()
+	wake(o.some)
 }
 
 // goneLocked has the leader told that an instance is forgotten.
 func (o *outgoing) goneLocked(in *instance) {
 	delete(o.dirty, in.rec.ID)
 	o.gone[in.rec.ID] = true
-	o.stir()
+	wake(o.some)
 }
 
 // fullReport is all that there is; what was waiting to be told is part of it.

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -31,10 +32,13 @@ func (s *slot) id() string { return s.rec.Assignment.Slot }
 
 func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}, 1)} }
 
-func (s *slot) stir() {
+func (s *slot) stir() { wake(s.wake) }
+
+// wake signals a channel of capacity one, unless a signal is already pending.
+func wake(c chan<- struct{}) {
 	select {
-	case s.wake <- struct{}{}:
-	default: // a wake-up is waiting already
+	case c <- struct{}{}:
+	default:
 	}
 }
 
@@ -132,25 +136,15 @@ func (s *slot) emptyLocked(closing bool) deed {
 		case !in.retiring && closing:
 			return deed{retire: in, drain: drainOf(in), why: "the host shuts down"}
 		case !in.retiring:
-			return deed{retire: in, drain: stopDrain(s.rec.Stop), why: s.rec.Stop.Reason}
+			return deed{retire: in, drain: drainOrDefault(s.rec.Stop.Drain), why: s.rec.Stop.Reason}
 		}
 	}
 	return deed{end: len(s.instances) == 0}
 }
 
-func drainOf(in *instance) time.Duration {
-	if d := in.rec.Assignment.Template.Drain; d > 0 {
-		return d
-	}
-	return 30 * time.Second
-}
+func drainOf(in *instance) time.Duration { return drainOrDefault(in.rec.Assignment.Template.Drain) }
 
-func stopDrain(st *service.Stop) time.Duration {
-	if st.Drain > 0 {
-		return st.Drain
-	}
-	return 30 * time.Second
-}
+func drainOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d, 0), 30*time.Second) }
 
 // keep runs a slot until it is erased or the host has closed.
 func (sv *supervisor) keep(s *slot) {

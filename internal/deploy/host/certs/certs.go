@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -12,8 +13,13 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 )
 
@@ -168,4 +174,29 @@ func (m *Manager) issue(ctx context.Context, service string) error {
 	// The key is a new one each time, and replaced first: one that does not fit
 	// the certificate beside it is due at once.
 	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.serviceDir(service))
+}
+
+// RemoteIssuer requests certificates from the first control-plane replica that answers.
+func RemoteIssuer(keys *identity.Keystore, controls []string) Issuer {
+	return Issuer{Bundle: keys.Bundle, Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
+		for _, address := range controls {
+			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
+				return cert, bundle, err
+			}
+		}
+		return nil, nil, err
+	}}
+}
+
+func issueAt(ctx context.Context, keys *identity.Keystore, address, service string, csr []byte) (cert, bundle []byte, err error) {
+	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
+	if err != nil {
+		return nil, nil, fmt.Errorf("cannot dial control: %w", err)
+	}
+	defer func() { err = errors.Join(err, conn.Close()) }()
+	m, err := pb.NewIdentityServiceClient(conn).IssueService(ctx, &pb.IssueServiceRequest{Service: service, CsrPem: csr})
+	if err != nil {
+		return nil, nil, errcode.FromGRPC(err)
+	}
+	return m.GetCertificatePem(), m.GetBundlePem(), nil
 }

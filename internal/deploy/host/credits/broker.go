@@ -139,7 +139,7 @@ func (b *Broker) follow(list map[string]string) {
 	for name, l := range b.links {
 		if addr, ok := list[name]; !ok || addr != l.addr {
 			l.cancel()
-			l.out.stop()
+			l.out.reset(false)
 			b.ledger.disconnect(name)
 			delete(b.links, name)
 			if !ok {
@@ -235,7 +235,10 @@ func (b *Broker) Unavailable(id string) map[string]int {
 func (b *Broker) Held(id string) (credits int, connected bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.ledger.held(id), slices.ContainsFunc(b.ledger.holders(id), b.connectedLocked)
+	for name, l := range b.links {
+		connected = connected || l.connected && b.ledger.has(name, id)
+	}
+	return b.ledger.held(id), connected
 }
 
 func (b *Broker) connectedLocked(gateway string) bool {

@@ -130,19 +130,6 @@ func (l *ledger) held(instance string) int {
 	return p.held() + len(p.awaited)
 }
 
-// holders are the gateways that own credits of the instance, or may.
-func (l *ledger) holders(instance string) []string {
-	p := l.purses[instance]
-	if p == nil {
-		return nil
-	}
-	names := maps.Clone(p.awaited)
-	for name := range p.owned {
-		names[name] = true
-	}
-	return slices.Sorted(maps.Keys(names))
-}
-
 // has says that the gateway owns credits of the instance, or may.
 func (l *ledger) has(gateway, instance string) bool {
 	p := l.purses[instance]

@@ -104,12 +104,13 @@ func sendAll(ctx context.Context, out *outbox, stream pollStream) error {
 	beat := time.NewTicker(time.Second)
 	defer beat.Stop()
 	for {
-		for _, m := range out.take() {
+		batch := out.take()
+		for _, m := range batch {
 			if err := stream.Send(m); err != nil {
 				return err
 			}
 		}
-		if out.waits() {
+		if len(batch) > 0 {
 			continue
 		}
 		// Something to tell, the second is over, or the stream ended.
@@ -141,7 +142,7 @@ func (b *Broker) welcomed(l *link, w *pb.PollWelcome, peer *process.Handle) bool
 	}
 	l.connected = true
 	b.watchGatewayLocked(l.name, peer)
-	l.out.begin()
+	l.out.reset(true)
 	moves := b.ledger.connect(l.name, holdings)
 	for _, in := range b.instances {
 		if !in.offered {
@@ -173,7 +174,7 @@ func (b *Broker) silent(l *link) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	l.connected = false
-	l.out.stop()
+	l.out.reset(false)
 	if b.links[l.name] == l {
 		b.ledger.disconnect(l.name)
 	}

@@ -32,19 +32,11 @@ func newOutbox() *outbox {
 	return &outbox{due: map[string]*due{}, some: make(chan struct{}, 1)}
 }
 
-// begin empties the box for a new stream.
-func (o *outbox) begin() {
+// reset discards all entries when a stream opens or closes. Each new stream gets the full state.
+func (o *outbox) reset(open bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.open, o.order = true, nil
-	clear(o.due)
-}
-
-// stop drops all: what is not told on this stream is told anew on the next.
-func (o *outbox) stop() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.open, o.order = false, nil
+	o.open, o.order = open, nil
 	clear(o.due)
 }
 
@@ -125,10 +117,4 @@ func (d *due) messages(id string) []*pb.PollRequest {
 		out = append(out, &pb.PollRequest{Message: &pb.PollRequest_Recall{Recall: &pb.Recall{Instance: id, Credits: int32(d.recall)}}})
 	}
 	return out
-}
-
-func (o *outbox) waits() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return len(o.order) > 0
 }

@@ -1,7 +1,9 @@
 package credits
 
 import (
+	"maps"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
@@ -55,10 +57,12 @@ func (b *Broker) awaitGateway(name string, p *process.Handle) {
 // closed its end of all connections which were closed from afar. It says whether
 // there is more.
 func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
-	defer b.notify()
 	open := map[string]bool{} // :: instance → has such a connection
 	for id, addr := range b.ownedBy(name, p) {
 		open[id] = process.HasHalfClosedConnection(addr)
+	}
+	if slices.Contains(slices.Collect(maps.Values(open)), false) {
+		defer b.notify()
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
