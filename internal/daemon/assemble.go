@@ -28,20 +28,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
 	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
+	"github.com/fairlead-platform/fairlead/internal/server/status"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -111,7 +110,9 @@ func (c *controlRole) assemble() {
 	gateways := standby.Gateways{Leading: c.leader.Leading, Live: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
 		Drills: c.drills,
-		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Leader: leaderReader{c.leader, c.deploy, c.store, c.discovery}, Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Runtime: c.discovery, Registry: leases,
+		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
+		Leader:    status.Reader{Elector: c.leader, Control: c.deploy, Store: c.store, Discovery: c.discovery},
+		Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Runtime: c.discovery, Registry: leases,
 		Authority: c.authority, MaxArtifacts: c.plane.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("part", "api"),
 		Refused: refusals.query, Refusals: c.refusals,
 		AllowLoopback: netip.MustParseAddrPort(c.listening).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
@@ -179,46 +180,6 @@ func peerRole(ctx context.Context) (role, name string, err error) {
 func (c *controlRole) artifact(ctx context.Context, digest string) (io.ReadCloser, error) {
 	r, _, err := c.bucket.Open(ctx, artifact.BlobName(digest))
 	return r, err
-}
-
-type leaderReader struct {
-	*leader.Elector
-	*controller.Control
-	store     store.Store
-	discovery *engine.Plane
-}
-
-// Alarms are the installation's, or what only a person can settle of a service.
-func (l leaderReader) Alarms(name string) []string {
-	if name == "" {
-		alarms := append(alertMessages(l.Control.Alerts()), alertMessages(l.discovery.Alerts())...)
-		if l.Suspended() {
-			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead cluster drill end ends it")
-		} else if !l.Leading() {
-			alarms = append(alarms, standby.Describe(l.Leader()))
-		}
-		if disk, ok := l.store.(interface{ Full() bool }); ok && disk.Full() {
-			alarms = append(alarms, "the disk of the store is full: until there is room only deletions and returns to an earlier route are recorded")
-		}
-		if st, ok := l.store.(interface{ Health() error }); ok {
-			if err := st.Health(); err != nil {
-				alarms = append(alarms, err.Error())
-			}
-		}
-		return alarms
-	}
-	alarms := alertMessages(l.Control.ServiceAlerts(name))
-	for _, a := range l.discovery.ServiceAlerts(name) {
-		alarms = append(alarms, fmt.Sprintf("%s (since %s)", a.Message, a.Since.Format("15:04:05 UTC")))
-	}
-	return alarms
-}
-
-func alertMessages(alerts []alert.Alert) (out []string) {
-	for _, a := range alerts {
-		out = append(out, a.Message)
-	}
-	return out
 }
 
 // viewStatus implements api.Views.
