@@ -3,6 +3,7 @@ package acks
 import (
 	"maps"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -23,6 +24,17 @@ func (t Tally) reached(n slo.Number) (total int) {
 		}
 	}
 	return total
+}
+
+// reachedFunc is reached for many calls: it avoids iterating over the map each time.
+func (t Tally) reachedFunc() func(slo.Number) int {
+	versions, sums := t.NewestFirst(), []int{0}
+	for i, v := range versions {
+		sums = append(sums, sums[i]+t.Versions[v])
+	}
+	return func(n slo.Number) int {
+		return sums[sort.Search(len(versions), func(i int) bool { return versions[i].Before(n) })]
+	}
 }
 
 // NewestFirst returns the keys of Versions in descending order.
@@ -90,7 +102,7 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]Report) {
 	for s, r := range reports {
 		if svc := s.service; svc != nil {
 			before, missing := s.relay.tally, s.applySessionChanges(r, t.sessionsLocked(svc.name), w, now)
-			svc.ledger.Reached(before.reached, r.reached, max(0, before.Subscribers-r.Subscribers-missing), now)
+			svc.ledger.Reached(before.reachedFunc(), r.reachedFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
 			svc.callers += r.Subscribers - before.Subscribers
 			s.relay.tally = r.Tally
 		}

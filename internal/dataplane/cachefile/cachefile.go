@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,8 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// A file is one header line, "KIND FORMAT sha256:HEX LENGTH", and then a body, of
-// which the header gives checksum and length.
+// Format describes a kind of file: the line "MAGIC VERSION sha256:HEX LENGTH", then the body.
 type Format struct {
 	Magic       string
 	Description string // it holds, for people
@@ -47,10 +45,11 @@ func (k Format) Encode(x any) ([]byte, error) {
 	return k.Frame(body), nil
 }
 
-func (k Format) Frame(body []byte) []byte {
-	sum := sha256.Sum256(body)
-	head := fmt.Appendf(nil, "%s %d sha256:%s %d\n", k.Magic, k.Version, hex.EncodeToString(sum[:]), len(body))
-	return append(head, body...)
+// Frame prepends the header line to body.
+func (k Format) Frame(body []byte) []byte { return append([]byte(k.header(body)+"\n"), body...) }
+
+func (k Format) header(body []byte) string {
+	return fmt.Sprintf("%s %d sha256:%x %d", k.Magic, k.Version, sha256.Sum256(body), len(body))
 }
 
 // Decode reads what encode made. The error wraps errNewer for a format of a
@@ -60,21 +59,21 @@ func (k Format) Decode(b []byte, into any) error {
 	if !ok {
 		return fmt.Errorf("cannot read %s: it has no header", k.Description)
 	}
-	var name, sum string
-	var version, length int
-	// A newer format may have another header after its number.
-	n := scanHead(string(head), &name, &version, &sum, &length)
-	if name != k.Magic || n < 2 {
+	// A newer format may have different fields after its version.
+	rest, ours := strings.CutPrefix(string(head), k.Magic+" ")
+	number, _, _ := strings.Cut(rest, " ")
+	version, err := strconv.Atoi(number)
+	if !ours || err != nil {
 		return fmt.Errorf("cannot read %s: its header is not ours", k.Description)
 	}
 	if version > k.Version {
 		return fmt.Errorf("cannot read %s of format %d: %w", k.Description, version, errNewer)
 	}
-	if version != k.Version || len(body) != length {
-		return fmt.Errorf("cannot read %s: format %d with %d of %d bytes", k.Description, version, len(body), length)
+	if version != k.Version {
+		return fmt.Errorf("cannot read %s: format %d is no longer supported", k.Description, version)
 	}
-	if got := sha256.Sum256(body); sum != hex.EncodeToString(got[:]) {
-		return fmt.Errorf("cannot read %s: its checksum does not agree", k.Description)
+	if string(head) != k.header(body) {
+		return fmt.Errorf("cannot read %s: checksum or length mismatch", k.Description)
 	}
 	unmarshal := json.Unmarshal
 	if k.Unmarshal != nil {
@@ -86,27 +85,7 @@ func (k Format) Decode(b []byte, into any) error {
 	return nil
 }
 
-// scanHead says how many fields it found.
-func scanHead(head string, name *string, version *int, sum *string, length *int) (n int) {
-	fields := strings.Fields(head)
-	number := func(i int, into *int) bool {
-		x, err := strconv.Atoi(fields[i])
-		*into = x
-		return err == nil
-	}
-	if len(fields) < 2 {
-		return len(fields)
-	}
-	if *name = fields[0]; !number(1, version) {
-		return 1
-	}
-	if len(fields) < 4 || !number(3, length) {
-		return 2
-	}
-	*sum = strings.TrimPrefix(fields[2], "sha256:")
-	return 4
-}
-
+// LoadResult is the outcome of Format.Load.
 type LoadResult struct {
 	Found    bool
 	ModTime  time.Time

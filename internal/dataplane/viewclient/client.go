@@ -23,7 +23,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
-	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/panics"
 	"github.com/fairlead-platform/fairlead/view"
@@ -80,7 +79,7 @@ type Config struct {
 }
 
 // Client holds the views of the services that are wanted: in memory, on disk,
-// and up to date. Read [view.HeldService] for what it takes and what not.
+// and up to date. Read [viewcache.HeldService] for what it takes and what not.
 type Client struct {
 	cfg   Config
 	began time.Time
@@ -91,6 +90,8 @@ type Client struct {
 	// Panics records the panics recovered in the client and its callbacks.
 	Panics panics.Recorder
 
+	servers serverList
+	conn    connection
 	running atomic.Bool
 	lock    folderLock // the keeper's own
 
@@ -108,22 +109,8 @@ type Client struct {
 	gone      map[string]bool // :: service → its file is to be removed
 	keepErr   error
 	refusals  uint64 // views that were not taken
-	connected string
-	doors     doors
-	keptDoors doors
-	failed    map[string]bool // :: relay → it could not be subscribed at since one could
-	heard     time.Time       // a control, by itself or by a relay's word
-	away      logthrottle.Outage
-	lost      *lost         // the last stream that was welcomed has ended; nil: it has not
-	shed      time.Duration // that the plane told last
 	changed   notify.Broadcast
 	notes     []string
-}
-
-// lost is when a stream ended, and how many calls had been made.
-type lost struct {
-	at                      time.Time
-	all, failed, unroutable uint64
 }
 
 // holding is what is held of one service.
@@ -148,8 +135,10 @@ func Open(cfg Config) (*Client, error) {
 	cfg.fill()
 	h := &Client{
 		cfg: cfg, began: cfg.Clock(), dirty: make(chan struct{}, 1), edit: make(chan struct{}, 1), ack: make(chan struct{}, 1),
-		held: map[string]*holding{}, gone: map[string]bool{}, failed: map[string]bool{},
+		held: map[string]*holding{}, gone: map[string]bool{},
 	}
+	h.servers = serverList{cfg: &h.cfg, dirty: h.dirty, failed: map[string]bool{}}
+	h.conn = connection{cfg: &h.cfg, changed: &h.changed}
 	if err := os.MkdirAll(cfg.Folder, 0o700); err != nil {
 		h.noteLocked("cannot make the folder of the views: " + err.Error())
 	}
@@ -354,7 +343,7 @@ func (h *Client) Run(ctx context.Context) error {
 	keeper.Go(func() {
 		h.Panics.Restart(keeping, "keeping views", func() { cachefile.FlushLoop(keeping, h.dirty, h.keep) })
 	})
-	l := reconnect.Loop{Addresses: h.addresses, Jitter: h.cfg.Jitter, MaxBackoff: h.cfg.MaxBackoff, Session: h.caught, OnDisconnect: h.left, Spread: h.spread}
+	l := reconnect.Loop{Addresses: h.servers.addresses, Jitter: h.cfg.Jitter, MaxBackoff: h.cfg.MaxBackoff, Session: h.caught, OnDisconnect: h.left, Spread: h.servers.spread}
 	l.Run(ctx)
 	return nil
 }

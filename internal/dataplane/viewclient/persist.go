@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -37,9 +39,9 @@ type upstreamMarks struct {
 	Region      string `json:"region,omitempty"`
 }
 
-// pathOf a service's file; any name makes one.
-func (h *Client) pathOf(service string) string {
-	return filepath.Join(h.cfg.Folder, url.PathEscape(service)+viewSuffix)
+// viewPath returns the path of a service's cache file.
+func viewPath(dir, service string) string {
+	return filepath.Join(dir, url.PathEscape(service)+viewSuffix)
 }
 
 // load reads all that is on disk.
@@ -55,15 +57,15 @@ func (h *Client) load() {
 			services = append(services, service)
 		}
 	}
-	for i, f := range h.read(services) {
+	for i, f := range readViews(h.cfg.Folder, services) {
 		h.loaded(services[i], f)
 	}
 	got := marksFile.Load(filepath.Join(h.cfg.Folder, marksName), &h.marks)
-	notes := append(got.Warnings, doorsFile.Load(filepath.Join(h.cfg.Folder, doorsName), &h.doors).Warnings...)
+	notes := append(got.Warnings, doorsFile.Load(filepath.Join(h.cfg.Folder, doorsName), &h.servers.doors).Warnings...)
 	for _, n := range notes {
 		h.noteLocked(n)
 	}
-	h.keptDoors = h.doors
+	h.servers.keptDoors = h.servers.doors
 }
 
 // onDisk is what the file of a view says.
@@ -72,15 +74,15 @@ type onDisk struct {
 	dormant
 }
 
-// read the files of services, as many at a time as there are processors.
-func (h *Client) read(services []string) []onDisk {
+// readViews reads cache files in parallel.
+func readViews(dir string, services []string) []onDisk {
 	out := make([]onDisk, len(services))
 	var next atomic.Int64
 	var readers sync.WaitGroup
 	for range min(runtime.GOMAXPROCS(0), len(services)) {
 		readers.Go(func() {
 			for i := next.Add(1) - 1; i < int64(len(services)); i = next.Add(1) - 1 {
-				out[i].LoadResult = viewFile.Load(h.pathOf(services[i]), &out[i].dormant)
+				out[i].LoadResult = viewFile.Load(viewPath(dir, services[i]), &out[i].dormant)
 			}
 		})
 	}
@@ -96,12 +98,12 @@ func (h *Client) loaded(service string, f onDisk) {
 		return
 	}
 	if f.Told.Name != service || f.Told.Version.Zero() {
-		h.noteLocked(cachefile.MoveCorrupt(h.pathOf(service), fmt.Errorf("the view of %q is in the file of %q", f.Told.Name, service)))
+		h.noteLocked(cachefile.MoveCorrupt(viewPath(h.cfg.Folder, service), fmt.Errorf("the view of %q is in the file of %q", f.Told.Name, service)))
 		return
 	}
 	h.held[service] = &holding{asleep: &f.dormant}
-	if f.ModTime.After(h.heard) {
-		h.heard = f.ModTime
+	if f.ModTime.After(h.conn.heard) {
+		h.conn.heard = f.ModTime
 	}
 }
 
@@ -113,7 +115,7 @@ func (h *Client) wakeLocked(service string, x *holding) {
 	}
 	x.asleep = nil
 	if err := d.wake(); err != nil {
-		h.noteLocked("of " + service + ": " + cachefile.MoveCorrupt(h.pathOf(service), fmt.Errorf("cannot read the view: %w", err)))
+		h.noteLocked("of " + service + ": " + cachefile.MoveCorrupt(viewPath(h.cfg.Folder, service), fmt.Errorf("cannot read the view: %w", err)))
 		return
 	}
 	x.held = viewcache.RestoreService(d.ServiceSnapshot, 0) // it is held since the start of this process
@@ -139,13 +141,13 @@ func (h *Client) write() error {
 	}
 	var errs []error
 	for service, held := range h.unkept() {
-		err := viewFile.Save(h.pathOf(service), held.Snapshot())
+		err := viewFile.Save(viewPath(h.cfg.Folder, service), held.Snapshot())
 		if err == nil {
 			h.keptView(service, held)
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, h.keepMarks(), h.keepDoors(), h.removeGone())
+	errs = append(errs, h.keepMarks(), h.servers.keepDoors(), h.removeGone())
 	return errors.Join(errs...)
 }
 
@@ -189,14 +191,11 @@ func (h *Client) keepMarks() error {
 
 func (h *Client) removeGone() error {
 	h.mu.Lock()
-	var services []string
-	for s := range h.gone {
-		services = append(services, s)
-	}
+	services := slices.Collect(maps.Keys(h.gone))
 	h.mu.Unlock()
 	var errs []error
 	for _, s := range services {
-		if err := os.Remove(h.pathOf(s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(viewPath(h.cfg.Folder, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("cannot remove the view of %s: %w", s, err))
 			continue
 		}

@@ -208,7 +208,7 @@ func (s *viewSession) receive(ctx context.Context) error {
 	for welcomed := false; ; {
 		// Stay long enough to receive the relay's views, in case the leader rejects the stream.
 		if time.Since(began) > reconnect.StableAfter {
-			if err := s.h.redirectToLeader(s.address); err != nil {
+			if err := s.h.servers.redirectToLeader(s.address); err != nil {
 				return err
 			}
 		}
@@ -220,7 +220,7 @@ func (s *viewSession) receive(ctx context.Context) error {
 			s.quiet = s.beat(b)
 		}
 		s.watch.Reset(s.quiet)
-		s.h.hear(m.GetBeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
+		s.h.conn.hear(m.GetBeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
 		passing{s.h.cfg.Passer}.heard(m)
 		switch m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Welcome:
@@ -229,7 +229,7 @@ func (s *viewSession) receive(ctx context.Context) error {
 			}
 			welcomed = true
 		case *pb.SubscribeResponse_Doors:
-			s.h.toldOf(m.Doors)
+			s.h.servers.toldOf(m.Doors)
 		case *pb.SubscribeResponse_Change:
 			err = s.changes(ctx, welcomed, m.Change)
 		case *pb.SubscribeResponse_Changes:
@@ -238,7 +238,7 @@ func (s *viewSession) receive(ctx context.Context) error {
 			s.h.refused(m.Refused.GetServices())
 			s.askLater(ctx, m.Refused.GetServices())
 		case *pb.SubscribeResponse_Refusal:
-			return s.h.sentAway(m.Refusal)
+			return s.h.servers.sentAway(m.Refusal)
 		}
 		if err != nil {
 			return err
@@ -249,7 +249,7 @@ func (s *viewSession) receive(ctx context.Context) error {
 // beat says when the next one comes, and after what silence the stream is given
 // up.
 func (s *viewSession) beat(b *pb.FollowBeat) (quiet time.Duration) {
-	s.h.sheds(time.Duration(b.GetShedMs()) * time.Millisecond)
+	s.h.conn.sheds(time.Duration(b.GetShedMs()) * time.Millisecond)
 	next := max(reconnect.HeartbeatInterval, min(time.Duration(b.GetNextMs())*time.Millisecond, longestBeat))
 	select {
 	case <-s.every: // it was not heeded yet
@@ -275,11 +275,11 @@ func (s *viewSession) welcomed(w *pb.SubscribeWelcome, again bool) error {
 	if s.h.cfg.Passer != nil {
 		s.h.cfg.Passer.Welcomed(e, s.region)
 	}
-	s.h.toldOf(w.GetDoors())
+	s.h.servers.toldOf(w.GetDoors())
 	if again {
 		return nil
 	}
-	s.h.arrived(s.address)
+	s.h.conn.arrived(s.address)
 	close(s.ready)
 	return nil
 }
@@ -387,12 +387,7 @@ func (h *Client) edits(named map[string]bool) *pb.SubscribeRequest {
 		return nil
 	}
 	slices.Sort(e.Drop)
-	slices.SortFunc(e.Add, func(a, b *pb.Subscription) int {
-		if a.GetService() < b.GetService() {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(e.Add, func(a, b *pb.Subscription) int { return strings.Compare(a.GetService(), b.GetService()) })
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
@@ -427,38 +422,6 @@ func (h *Client) acks(e view.Epoch) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}
 }
 
-// whileAway says what became of calls since the last stream ended; nil is not known.
-func (h *Client) whileAway() *pb.AwayReport {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.lost == nil {
-		return nil
-	}
-	out := &pb.AwayReport{AwayMs: uint64(max(0, h.cfg.Clock().Sub(h.lost.at).Milliseconds()))}
-	if h.cfg.Calls == nil {
-		return nil
-	}
-	all, failed, unroutable := h.cfg.Calls()
-	out.Calls, out.Failed, out.Unroutable = all-h.lost.all, failed-h.lost.failed, unroutable-h.lost.unroutable
-	return out
-}
-
-func (h *Client) sheds(window time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.shed != window {
-		h.shed = window
-		h.changed.Notify()
-	}
-}
-
-// hear notes that a control was heard, so long ago.
-func (h *Client) hear(ago time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.heard = h.cfg.Clock().Add(-max(0, ago))
-}
-
 func (h *Client) refused(services []*pb.RefusedRoute) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -471,39 +434,27 @@ func (h *Client) refused(services []*pb.RefusedRoute) {
 	}
 }
 
-func (h *Client) arrived(address string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.connected, h.lost = address, nil
-	h.cfg.OnEvent(Event{Kind: Connected, Plane: address})
-	clear(h.failed)
-	h.cfg.Log.Info("views are followed", "control", address, "away", h.away.Back(h.cfg.Clock()).Round(time.Millisecond))
-	h.changed.Notify()
-}
-
+// left records the end of a stream, and warns if the server violated the protocol.
 func (h *Client) left(ctx context.Context, address string, err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.connected != "" {
-		h.connected = ""
-		h.lost = &lost{at: h.cfg.Clock()}
-		if h.cfg.Calls != nil {
-			h.lost.all, h.lost.failed, h.lost.unroutable = h.cfg.Calls()
-		}
-		h.changed.Notify()
-		h.cfg.OnEvent(Event{Kind: Disconnected, Plane: address, Why: fmt.Sprint(err)})
-	} else {
-		h.failed[address] = true
-	}
-	if ctx.Err() != nil {
+	h.servers.record(address, h.Connected())
+	if h.conn.left(ctx, address, err); ctx.Err() != nil {
 		return
-	}
-	if now := h.cfg.Clock(); h.away.Failed(now) {
-		h.cfg.Log.Info("views are not followed", "control", address, "error", err, "for", h.away.For(now).Round(time.Second))
 	}
 	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrLeft, fence.ErrRivalEpoch, fence.ErrUnauthenticated, viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion} {
 		if errors.Is(err, rule) {
-			h.noteLocked(err.Error())
+			h.Warn(err.Error())
 		}
 	}
+}
+
+// hello says who subscribes, and how urgent it is.
+func (h *Client) hello() *pb.SubscribeHello {
+	away := h.conn.whileAway()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	m := &pb.SubscribeHello{Away: away, Name: h.cfg.NameFunc(), Session: h.cfg.Session, Library: h.cfg.Library, HoldsNothing: true, RelaysFailed: h.servers.relaysFailed()}
+	for _, x := range h.held {
+		m.HoldsNothing = m.HoldsNothing && x.bare()
+	}
+	return m
 }

@@ -50,14 +50,11 @@ type ViewStatus struct {
 func (h *Client) Status() Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := Status{
-		Connected: h.connected != "", Control: h.connected, Notes: slices.Clone(h.notes),
-		Refusals: h.refusals, Shed: h.shed,
-	}
+	s := h.conn.status()
+	s.Notes, s.Refusals = slices.Clone(h.notes), h.refusals
 	if h.keepErr != nil {
 		s.KeepError = h.keepErr.Error()
 	}
-	s.Age = h.ageLocked()
 	for service, x := range h.held {
 		s.Views = append(s.Views, x.status(service))
 	}
@@ -72,14 +69,8 @@ func (h *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration,
 	if x := h.held[service]; x != nil {
 		v = x.status(service)
 	}
-	return v, h.ageLocked(), h.connected != ""
-}
-
-func (h *Client) ageLocked() time.Duration {
-	if h.heard.IsZero() {
-		return 0
-	}
-	return max(0, h.cfg.Clock().Sub(h.heard))
+	s := h.conn.status()
+	return v, s.Age, s.Connected
 }
 
 func (x *holding) status(service string) ViewStatus {
@@ -138,4 +129,35 @@ const (
 type Event struct {
 	Kind, Service, Plane, Why string
 	Version                   view.Version
+}
+
+// Epoch returns the epoch last received, or the one on disk after a restart.
+func (h *Client) Epoch() view.Epoch {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.marks.Last()
+}
+
+// Region returns the region that came with Epoch.
+func (h *Client) Region() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.marks.Region
+}
+
+// Told is a service's view as the plane sent it; nil where none is held.
+func (h *Client) Told(service string) *view.Service {
+	_, held := h.newest(service)
+	return held.Told()
+}
+
+// Connected says whether a control, or a relay, has welcomed this subscriber.
+func (h *Client) Connected() bool { return h.conn.status().Connected }
+
+// Age is how long ago a control was heard; zero while one is followed.
+func (h *Client) Age() time.Duration {
+	if s := h.conn.status(); !s.Connected {
+		return s.Age
+	}
+	return 0
 }

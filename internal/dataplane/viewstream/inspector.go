@@ -62,10 +62,8 @@ func awayOf(a *pb.AwayReport) *routing.Away {
 
 // Published is the version of a service's newest view; zero is none.
 func (in *Inspector) Published(of string) view.Version {
-	in.index.mu.Lock()
-	defer in.index.mu.Unlock()
-	if t := in.index.topics[of]; t != nil && t.newest != nil {
-		return t.newest.Version
+	if v, _ := in.Newest(of); v != nil {
+		return v.Version
 	}
 	return view.Version{}
 }
