@@ -22,8 +22,15 @@ func TestUp_PublishesStoredRegionAndPolicyAttributes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, command := range []string{"source static set db --endpoint 127.0.0.1:1", "policy set db -f " + file} {
-		if code, _, stderr := fairlead(t, data, strings.Fields(command)...); code != 0 {
-			t.Fatalf("%s: %s", command, stderr)
+		// The policy is accepted once discovery has seen the service.
+		for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+			code, _, stderr := fairlead(t, data, strings.Fields(command)...)
+			if code == 0 {
+				break
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("%s: %s", command, stderr)
+			}
 		}
 	}
 	if err := r.stop(); err != nil {
