@@ -14,7 +14,7 @@ GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
 # (https://go.dev/issue/78156). It still finds races with -cpu 1, and child processes use all CPUs.
 RACE := -race -cpu 1
 ALL_TAGS := integration,slow,privileged
-CRASHPOINTS := ./internal/deploy/controller/crashpoints
+CRASHPOINTS := ./internal/testutil/crashpoints
 
 .PHONY: build
 build: ## build bin/fairlead (the default)

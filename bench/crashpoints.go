@@ -13,7 +13,7 @@ const leastCases = 2000
 
 // benchCrashpoints runs the harness as `make test-all` does and counts its cases.
 func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
-	const pkg = "./internal/deploy/controller/crashpoints"
+	const pkg = "./internal/testutil/crashpoints"
 	// Compiling is no part of the figure.
 	if _, err := output1(ctx, "..", "go", "test", "-tags=integration", "-count=1", "-run", "^$", pkg); err != nil {
 		return nil, err

@@ -11,10 +11,10 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // edit opens the store while no control runs.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // faulty builds, once, the binary whose controller has faults as a file asks for.
@@ -147,7 +147,7 @@ func TestANormalBinaryHoldsNoCrashPoints(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := bytes.Contains(deps, []byte("internal/deploy/controller/crashpoints\n")); got != (tags != "") {
+		if got := bytes.Contains(deps, []byte("internal/testutil/crashpoints\n")); got != (tags != "") {
 			t.Errorf("the build with tags %q depends on the package: %v", tags, got)
 		}
 	}

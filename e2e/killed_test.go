@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // steps of a deploy.

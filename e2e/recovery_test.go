@@ -14,9 +14,9 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // grace is longer than the collector's.

@@ -7,7 +7,7 @@ import (
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // wired wraps the controller's ports, so that its calls fail, come late or end

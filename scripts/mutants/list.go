@@ -27,7 +27,7 @@ const (
 	inService = "./internal/deploy/service"
 	inSaga    = "./internal/deploy/saga"
 	inLease   = "./internal/dataplane/gateway/dispatch"
-	inPoints  = "./internal/deploy/controller/crashpoints"
+	inPoints  = "./internal/testutil/crashpoints"
 )
 
 // also is what has to go with a rule that stands in two places.

@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 var (
@@ -143,7 +143,7 @@ func (w *world) holds(p plan, what string, e expected) {
 		why += "\non the way:\n" + broken
 	}
 	if why != "" {
-		w.t.Fatalf("%s: not so: %s\nrun it again by: go test -tags integration ./internal/deploy/controller/crashpoints -case %q\n%s", what, why, p.id(), w.state())
+		w.t.Fatalf("%s: not so: %s\nrun it again by: go test -tags integration ./internal/testutil/crashpoints -case %q\n%s", what, why, p.id(), w.state())
 	}
 }
 

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 // sampled of the pairs are tried, one in so many; and one case in so many is

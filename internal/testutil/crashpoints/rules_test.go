@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
 func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -27,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
