@@ -20,12 +20,7 @@ type tokenCreateCmd struct {
 	TTL  time.Duration `name:"ttl" default:"1h" placeholder:"D" help:"How long it is good for. Default: ${default}."`
 }
 
-func (cmd *tokenCreateCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *tokenCreateCmd) Run(c *call, cl *client) error {
 	resp, err := cl.admin.CreateToken(c.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: cmd.Role, Name: cmd.Name, Ttl: durationpb.New(cmd.TTL)}))
 	if err != nil {
 		return remote(err)
@@ -44,34 +39,23 @@ type gatewaysCmd struct {
 
 type gatewaysListCmd struct{}
 
-func (cmd *gatewaysListCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.admin.ListGateways(c.ctx, connect.NewRequest(&fairleadv1.ListGatewaysRequest{}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	var rows [][]string
-	for _, g := range resp.Msg.GetGateways() {
-		rows = append(rows, []string{g.GetName(), connected(g.GetConnected()), spanOf(g.GetSilent()), orDash(g.GetServes()), orDash(g.GetKeeps()), views(g), orDash(g.GetPublicAddress()), orDash(g.GetPollAddress())})
-	}
-	c.out.rows("GATEWAY CONNECTED SILENT SERVES KEEPS VIEWS PUBLIC POLL", rows)
-	for _, g := range resp.Msg.GetGateways() {
-		for _, r := range g.GetRefused() {
-			c.out.line("%s refuses %s", g.GetName(), r)
+func (cmd *gatewaysListCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListGatewaysRequest{}
+	return show(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
+		var rows [][]string
+		for _, g := range m.GetGateways() {
+			rows = append(rows, []string{g.GetName(), connected(g.GetConnected()), spanOf(g.GetSilent()), orDash(g.GetServes()), orDash(g.GetKeeps()), views(g), orDash(g.GetPublicAddress()), orDash(g.GetPollAddress())})
 		}
-		if g.GetKeepError() != "" {
-			c.out.line("%s cannot keep what it serves: %s", g.GetName(), g.GetKeepError())
+		c.out.rows("GATEWAY CONNECTED SILENT SERVES KEEPS VIEWS PUBLIC POLL", rows)
+		for _, g := range m.GetGateways() {
+			for _, r := range g.GetRefused() {
+				c.out.line("%s refuses %s", g.GetName(), r)
+			}
+			if g.GetKeepError() != "" {
+				c.out.line("%s cannot keep what it serves: %s", g.GetName(), g.GetKeepError())
+			}
 		}
-	}
-	return nil
+	})
 }
 
 // views says how many a gateway holds, and whether they are the published ones.
@@ -90,16 +74,11 @@ type gatewaysRetireCmd struct {
 	Name string `arg:"" help:"Name of the gateway."`
 }
 
-func (cmd *gatewaysRetireCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *gatewaysRetireCmd) Run(c *call, cl *client) error {
 	if _, err := cl.admin.RetireGateway(c.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: cmd.Name})); err != nil {
 		return remote(err)
 	}
-	return c.retired("gateway", cmd.Name)
+	return c.out.retired("gateway", cmd.Name)
 }
 
 func connected(yes bool) string {
@@ -110,10 +89,10 @@ func connected(yes bool) string {
 }
 
 // retired says that the membership of a role has ended.
-func (c *call) retired(role, name string) error {
-	if !c.out.table() {
-		return c.out.value(map[string]string{role: name, "state": "retired"})
+func (p *printer) retired(role, name string) error {
+	if !p.table() {
+		return p.value(map[string]string{role: name, "state": "retired"})
 	}
-	c.out.line("%s %s is retired and its identity is revoked; a replacement needs a new name", role, name)
+	p.line("%s %s is retired and its identity is revoked; a replacement needs a new name", role, name)
 	return nil
 }

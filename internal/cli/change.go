@@ -12,12 +12,7 @@ type scaleCmd struct {
 	waitFlags
 }
 
-func (cmd *scaleCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *scaleCmd) Run(c *call, cl *client) error {
 	resp, err := cl.ScaleService(c.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: cmd.Name, Instances: cmd.Instances}))
 	if err != nil {
 		return remote(err)
@@ -30,12 +25,7 @@ type restartCmd struct {
 	waitFlags
 }
 
-func (cmd *restartCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *restartCmd) Run(c *call, cl *client) error {
 	resp, err := cl.RestartService(c.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
@@ -49,12 +39,7 @@ type deleteCmd struct {
 	waitFlags
 }
 
-func (cmd *deleteCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *deleteCmd) Run(c *call, cl *client) error {
 	if cmd.Revision != "" {
 		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
 		resp, err := cl.DeleteRevision(c.ctx, connect.NewRequest(req))

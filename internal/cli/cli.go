@@ -6,6 +6,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -175,7 +176,26 @@ func Run(ctx context.Context, env Env) int {
 		return say(env, fmt.Errorf("cannot find the data folder: %w", err))
 	}
 	c := &call{ctx: ctx, env: env, opts: &opts, out: newPrinter(env, opts.Output)}
-	return say(env, kctx.Run(c))
+	return say(env, c.run(kctx))
+}
+
+// run runs the selected command. If its Run method takes a *client, the API is dialled first.
+// Commands that validate local input before connecting call dial themselves.
+func (c *call) run(kctx *kong.Context) error {
+	var cl *client
+	var dialErr error
+	err := kctx.BindToProvider(func() (*client, error) {
+		cl, dialErr = c.dial()
+		return cl, dialErr
+	})
+	if err != nil {
+		return err
+	}
+	err = kctx.Run(c)
+	if cl != nil {
+		cl.close()
+	}
+	return cmp.Or(dialErr, err) // kong prefixes a provider's error with its Go type
 }
 
 // say tells an error and what to do about it, and returns the exit code.

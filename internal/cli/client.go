@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -166,4 +167,28 @@ func remote(err error) error {
 		return err
 	}
 	return errcode.FromConnect(err)
+}
+
+// show calls a unary RPC and prints the response as JSON or YAML if requested. Otherwise it
+// removes control characters from the response and passes it to render.
+func show[Req, Resp any, Msg interface {
+	*Resp
+	proto.Message
+}](
+	c *call,
+	rpc func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error),
+	req *Req,
+	render func(Msg),
+) error {
+	resp, err := rpc(c.ctx, connect.NewRequest(req))
+	if err != nil {
+		return remote(err)
+	}
+	m := Msg(resp.Msg)
+	if !c.out.table() {
+		return c.out.message(m)
+	}
+	plainFields(m)
+	render(m)
+	return nil
 }

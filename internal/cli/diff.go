@@ -30,7 +30,7 @@ func (cmd *diffCmd) Run(c *call) error {
 		}
 		out = append(out, manifest.Diff(base, d.request, cmd.ShowEnv)...)
 	}
-	if err := c.tellDifferences(out); err != nil {
+	if err := c.out.tellDifferences(out); err != nil {
 		return err
 	}
 	if len(out) > 0 {
@@ -39,22 +39,22 @@ func (cmd *diffCmd) Run(c *call) error {
 	return nil
 }
 
-func (c *call) tellDifferences(all []manifest.Difference) error {
-	if !c.out.table() {
-		return c.out.value(all)
+func (p *printer) tellDifferences(all []manifest.Difference) error {
+	if !p.table() {
+		return p.value(all)
 	}
 	last := ""
 	for _, d := range all {
 		if d.Service != last {
 			last = d.Service
-			c.out.line("%s", d.Service)
+			p.line("%s", d.Service)
 		}
 		d.Current, d.Desired = plain(d.Current), plain(d.Desired)
 		if d.Current != "" {
-			c.out.line("%s", c.out.paint(red, fmt.Sprintf("- %-16s %s", d.Field, d.Current)))
+			p.line("%s", p.paint(red, fmt.Sprintf("- %-16s %s", d.Field, d.Current)))
 		}
 		if d.Desired != "" {
-			c.out.line("%s", c.out.paint(green, fmt.Sprintf("+ %-16s %s", d.Field, d.Desired)))
+			p.line("%s", p.paint(green, fmt.Sprintf("+ %-16s %s", d.Field, d.Desired)))
 		}
 	}
 	return nil

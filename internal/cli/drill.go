@@ -32,12 +32,7 @@ dies is not replaced before its host is led again. The API goes on: fairlead clu
 `
 
 // Run makes the drill, follows it, and exits with 1 where the claim did not hold.
-func (cmd *drillControlPlaneCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *drillControlPlaneCmd) Run(c *call, cl *client) error {
 	// What cannot begin is refused before anybody is asked.
 	ready, err := cl.PrepareDrill(c.ctx, connect.NewRequest(&fairleadv1.PrepareDrillRequest{Length: durationpb.New(cmd.For)}))
 	if err != nil {
@@ -45,7 +40,7 @@ func (cmd *drillControlPlaneCmd) Run(c *call) error {
 	}
 	if c.out.table() {
 		c.out.line(drillWarning, span(cmd.For))
-		c.tellDoubts(ready.Msg)
+		c.out.tellDoubts(ready.Msg)
 	}
 	if !cmd.Yes && !c.confirmed() {
 		return errcode.New(errcode.Invalid, "answer yes, or give --yes", "the drill was not begun")
@@ -59,7 +54,7 @@ func (cmd *drillControlPlaneCmd) Run(c *call) error {
 	}
 	if c.out.table() {
 		plainFields(d)
-		c.tellDrill(d)
+		c.out.tellDrill(d)
 	} else if err := c.out.message(d); err != nil {
 		return err
 	}
@@ -70,14 +65,14 @@ func (cmd *drillControlPlaneCmd) Run(c *call) error {
 }
 
 // tellDoubts names who would not route as they should.
-func (c *call) tellDoubts(m *fairleadv1.PrepareDrillResponse) {
+func (p *printer) tellDoubts(m *fairleadv1.PrepareDrillResponse) {
 	if len(m.GetDoubts()) == 0 {
-		c.out.line("%d are connected; every gateway and caller in the table of who may route holds what it needs", m.GetParties())
+		p.line("%d are connected; every gateway and caller in the table of who may route holds what it needs", m.GetParties())
 		return
 	}
-	c.out.line("%d are connected; of these would not route as they should:", m.GetParties())
+	p.line("%d are connected; of these would not route as they should:", m.GetParties())
 	for _, d := range m.GetDoubts() {
-		c.out.line("  %s", c.out.paint(red, d))
+		p.line("  %s", p.paint(red, d))
 	}
 }
 
@@ -130,29 +125,29 @@ func (c *call) followDrill(cl *client) (*fairleadv1.Drill, error) {
 	}
 }
 
-func (c *call) tellDrill(d *fairleadv1.Drill) {
+func (p *printer) tellDrill(d *fairleadv1.Drill) {
 	v := d.GetVerdict()
-	c.out.line("%d of %d are back, the last one after %s", d.GetBack(), d.GetParties(), spanOf(v.GetReturned()))
-	c.out.line("%d calls were made without control; %d failed at an instance, %d had nowhere to go; the oldest view was %s old", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), spanOf(v.GetOldest()))
-	c.out.line("the table of who may route by what: %d asked for by name, the most silent one heard %s ago", v.GetAsked(), spanOf(v.GetSilent()))
-	c.tellRoutersAfter(d.GetRouters())
+	p.line("%d of %d are back, the last one after %s", d.GetBack(), d.GetParties(), spanOf(v.GetReturned()))
+	p.line("%d calls were made without control; %d failed at an instance, %d had nowhere to go; the oldest view was %s old", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), spanOf(v.GetOldest()))
+	p.line("the table of who may route by what: %d asked for by name, the most silent one heard %s ago", v.GetAsked(), spanOf(v.GetSilent()))
+	p.tellRoutersAfter(d.GetRouters())
 	for _, n := range v.GetNotes() {
-		c.out.line("note: %s", n)
+		p.line("note: %s", n)
 	}
 	for _, a := range v.GetAgainst() {
-		c.out.line("%s", c.out.paint(red, "against: "+a))
+		p.line("%s", p.paint(red, "against: "+a))
 	}
 	if v.GetHeld() {
-		c.out.line("%s", c.out.paint(green, "the claim held: no call failed for want of control, and everybody in the table stands as before"))
+		p.line("%s", p.paint(green, "the claim held: no call failed for want of control, and everybody in the table stands as before"))
 	} else {
-		c.out.line("%s", c.out.paint(red, "the claim did not hold"))
+		p.line("%s", p.paint(red, "the claim did not hold"))
 	}
 }
 
 // routersShown are listed for people; all are in the answer.
 const routersShown = 20
 
-func (c *call) tellRoutersAfter(all []*fairleadv1.DrillRouter) {
+func (p *printer) tellRoutersAfter(all []*fairleadv1.DrillRouter) {
 	var rows [][]string
 	for _, r := range all[:min(len(all), routersShown)] {
 		holds := fmt.Sprintf("%d of %d newest", r.GetCurrent(), r.GetServices())
@@ -165,22 +160,17 @@ func (c *call) tellRoutersAfter(all []*fairleadv1.DrillRouter) {
 		})
 	}
 	if len(rows) > 0 {
-		c.out.rows("WHO BACK VIEWS SERVES HEARD AGAINST", rows)
+		p.rows("WHO BACK VIEWS SERVES HEARD AGAINST", rows)
 	}
 	if more := len(all) - len(rows); more > 0 {
-		c.out.line("and %d more: -o json has them", more)
+		p.line("and %d more: -o json has them", more)
 	}
 }
 
 type drillEndCmd struct{}
 
 // Run ends it.
-func (cmd *drillEndCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *drillEndCmd) Run(c *call, cl *client) error {
 	if _, err := cl.EndDrill(c.ctx, connect.NewRequest(&fairleadv1.EndDrillRequest{})); err != nil {
 		return remote(err)
 	}

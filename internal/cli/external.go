@@ -3,8 +3,6 @@ package cli
 import (
 	"strings"
 
-	"connectrpc.com/connect"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -42,44 +40,26 @@ func (c *call) setExternal(req *fairleadv1.SetExternalRequest) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.SetExternal(c.ctx, connect.NewRequest(req))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.tellExternals(resp.Msg.GetExternal())
-	return nil
+	return show(c, cl.SetExternal, req, func(m *fairleadv1.SetExternalResponse) {
+		c.out.tellExternals(m.GetExternal())
+	})
 }
 
 type externalListCmd struct{}
 
-func (cmd *externalListCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.ListExternals(c.ctx, connect.NewRequest(&fairleadv1.ListExternalsRequest{}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.tellExternals(resp.Msg.GetExternals()...)
-	return nil
+func (cmd *externalListCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListExternalsRequest{}
+	return show(c, cl.ListExternals, req, func(m *fairleadv1.ListExternalsResponse) {
+		c.out.tellExternals(m.GetExternals()...)
+	})
 }
 
-func (c *call) tellExternals(all ...*fairleadv1.External) {
+func (p *printer) tellExternals(all ...*fairleadv1.External) {
 	var rows [][]string
 	for _, x := range all {
 		for _, e := range x.GetEndpoints() {
 			rows = append(rows, []string{x.GetService(), e.GetAddress(), orDash(e.GetZone()), e.GetId()})
 		}
 	}
-	c.out.rows("SERVICE ADDRESS ZONE INSTANCE", rows)
+	p.rows("SERVICE ADDRESS ZONE INSTANCE", rows)
 }

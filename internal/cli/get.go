@@ -15,12 +15,7 @@ type getCmd struct {
 	ShowEnv bool   `name:"show-env" help:"Show the values of environment variables too."`
 }
 
-func (cmd *getCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *getCmd) Run(c *call, cl *client) error {
 	if cmd.Name == "" {
 		return c.getAll(cl)
 	}
@@ -56,27 +51,21 @@ func hideEnv(s *fairleadv1.Service) *fairleadv1.Service {
 }
 
 func (c *call) getAll(cl *client) error {
-	resp, err := cl.ListServices(c.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	if len(resp.Msg.GetServices()) == 0 {
-		c.out.line("There are no services yet: `fairlead deploy NAME -- COMMAND` makes one.")
-		return nil
-	}
-	var rows [][]string
-	for _, s := range resp.Msg.GetServices() {
-		rows = append(rows, []string{
-			s.GetService(), healthState(s.GetHealth()), orDash(s.GetRevision()), healthCount(s.GetHealth()),
-			orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
-		})
-	}
-	c.out.rows("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
-	return nil
+	req := &fairleadv1.ListServicesRequest{}
+	return show(c, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
+		if len(m.GetServices()) == 0 {
+			c.out.line("There are no services yet: `fairlead deploy NAME -- COMMAND` makes one.")
+			return
+		}
+		var rows [][]string
+		for _, s := range m.GetServices() {
+			rows = append(rows, []string{
+				s.GetService(), healthState(s.GetHealth()), orDash(s.GetRevision()), healthCount(s.GetHealth()),
+				orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
+			})
+		}
+		c.out.rows("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
+	})
 }
 
 // service prints the desired document.

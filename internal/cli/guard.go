@@ -1,10 +1,6 @@
 package cli
 
-import (
-	"connectrpc.com/connect"
-
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-)
+import fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 
 type guardCmd struct {
 	Accept  guardAcceptCmd  `cmd:"" help:"Follow health: what it keeps out is withdrawn."`
@@ -32,26 +28,19 @@ func (c *call) decideGuard(f guardFlags, accept bool) error {
 	}
 	defer cl.close()
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
-	resp, err := cl.DecideGuard(c.ctx, connect.NewRequest(req))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.tellGuards(f.Name, resp.Msg.GetDecided())
-	return nil
+	return show(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
+		c.out.tellGuards(f.Name, m.GetDecided())
+	})
 }
 
 // tellGuards says what the guards of a service do that have tripped.
-func (c *call) tellGuards(name string, all []*fairleadv1.GuardState) {
+func (p *printer) tellGuards(name string, all []*fairleadv1.GuardState) {
 	for _, g := range all {
 		where := g.GetZone()
 		if where == "" {
 			where = "its small zones"
 		}
-		c.out.line("guard     of %s in %s only %d of %d are in rotation by their verdicts, since %s: %s", g.GetGroup(), where, g.GetIn(), g.GetCounted(), clock(g.GetSince()), guardDoes(name, g))
+		p.line("guard     of %s in %s only %d of %d are in rotation by their verdicts, since %s: %s", g.GetGroup(), where, g.GetIn(), g.GetCounted(), clock(g.GetSince()), guardDoes(name, g))
 	}
 }
 

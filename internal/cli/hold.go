@@ -11,12 +11,7 @@ type abortCmd struct {
 	waitFlags
 }
 
-func (cmd *abortCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *abortCmd) Run(c *call, cl *client) error {
 	resp, err := cl.AbortService(c.ctx, connect.NewRequest(&fairleadv1.AbortServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
@@ -29,12 +24,7 @@ type pauseCmd struct {
 	waitFlags
 }
 
-func (cmd *pauseCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *pauseCmd) Run(c *call, cl *client) error {
 	resp, err := cl.PauseService(c.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
@@ -47,12 +37,7 @@ type resumeCmd struct {
 	waitFlags
 }
 
-func (cmd *resumeCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *resumeCmd) Run(c *call, cl *client) error {
 	resp, err := cl.ResumeService(c.ctx, connect.NewRequest(&fairleadv1.ResumeServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)

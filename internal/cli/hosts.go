@@ -19,28 +19,18 @@ type hostsRetireCmd struct {
 	Name string `arg:"" help:"Name of the host."`
 }
 
-func (cmd *hostsRetireCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *hostsRetireCmd) Run(c *call, cl *client) error {
 	if _, err := cl.admin.RetireHost(c.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: cmd.Name})); err != nil {
 		return remote(err)
 	}
-	return c.retired("host", cmd.Name)
+	return c.out.retired("host", cmd.Name)
 }
 
 type hostsDrainCmd struct {
 	Name string `arg:"" help:"Name of the host."`
 }
 
-func (cmd *hostsDrainCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *hostsDrainCmd) Run(c *call, cl *client) error {
 	resp, err := cl.admin.DrainHost(c.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: cmd.Name}))
 	if err != nil {
 		return remote(err)
@@ -57,12 +47,7 @@ type hostsUndrainCmd struct {
 	Name string `arg:"" help:"Name of the host."`
 }
 
-func (cmd *hostsUndrainCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *hostsUndrainCmd) Run(c *call, cl *client) error {
 	if _, err := cl.admin.UndrainHost(c.ctx, connect.NewRequest(&fairleadv1.UndrainHostRequest{Name: cmd.Name})); err != nil {
 		return remote(err)
 	}
@@ -75,40 +60,29 @@ func (cmd *hostsUndrainCmd) Run(c *call) error {
 
 type hostsListCmd struct{}
 
-func (cmd *hostsListCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.admin.ListHosts(c.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	var rows [][]string
-	for _, h := range resp.Msg.GetHosts() {
-		rows = append(rows, []string{
-			h.GetName(), h.GetZone(), connected(h.GetConnected()), spanOf(h.GetSilent()), fmt.Sprint(h.GetInstances()),
-			orDash(h.GetState()), freeText(h.GetFreeBytes()),
-		})
-	}
-	c.out.rows("HOST ZONE CONNECTED SILENT INSTANCES STATE FREE", rows)
-	for _, h := range resp.Msg.GetHosts() {
-		if h.GetDetail() != "" {
-			c.out.line("%s: %s", h.GetName(), h.GetDetail())
+func (cmd *hostsListCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListHostsRequest{}
+	return show(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
+		var rows [][]string
+		for _, h := range m.GetHosts() {
+			rows = append(rows, []string{
+				h.GetName(), h.GetZone(), connected(h.GetConnected()), spanOf(h.GetSilent()), fmt.Sprint(h.GetInstances()),
+				orDash(h.GetState()), freeText(h.GetFreeBytes()),
+			})
 		}
-		if h.GetRefuses() != "" {
-			c.out.line("%s takes no more instances: %s", h.GetName(), h.GetRefuses())
+		c.out.rows("HOST ZONE CONNECTED SILENT INSTANCES STATE FREE", rows)
+		for _, h := range m.GetHosts() {
+			if h.GetDetail() != "" {
+				c.out.line("%s: %s", h.GetName(), h.GetDetail())
+			}
+			if h.GetRefuses() != "" {
+				c.out.line("%s takes no more instances: %s", h.GetName(), h.GetRefuses())
+			}
 		}
-	}
-	for _, n := range resp.Msg.GetNotes() {
-		c.out.line("%s", n)
-	}
-	return nil
+		for _, n := range m.GetNotes() {
+			c.out.line("%s", n)
+		}
+	})
 }
 
 // freeText is a number of bytes on a disk, or a dash where none was told.

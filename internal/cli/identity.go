@@ -71,7 +71,7 @@ func (cmd *identityCallerCmd) Run(c *call) error {
 	if err := (credential.Files{Key: key.PEM, Cert: resp.Msg.GetCertificatePem(), Bundle: resp.Msg.GetBundlePem()}).Write(dir); err != nil {
 		return err
 	}
-	return c.tellIdentity(dir)
+	return c.out.tellIdentity(dir)
 }
 
 // replaces says whether the folder holds the identity of that very caller.
@@ -91,7 +91,7 @@ func (cmd *identityShowCmd) Run(c *call) error {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	revoked, said := c.isRevoked(f)
-	return c.tell(f, cmd.Dir, revoked, said)
+	return c.out.tell(f, cmd.Dir, revoked, said)
 }
 
 // showWait bounds how long control is asked: the folder is shown without it.
@@ -129,43 +129,43 @@ func (c *call) planeAddresses() ([]string, error) {
 	return []string{address}, err
 }
 
-func (c *call) tellIdentity(dir string) error {
+func (p *printer) tellIdentity(dir string) error {
 	f, err := credential.Open(dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	no := false // control has just signed it
-	return c.tell(f, dir, &no, "")
+	return p.tell(f, dir, &no, "")
 }
 
 // tell of an identity; revoked is nil where that is not known, for what is said.
-func (c *call) tell(f *credential.Folder, dir string, revoked *bool, said string) error {
-	if !c.out.table() {
+func (p *printer) tell(f *credential.Folder, dir string, revoked *bool, said string) error {
+	if !p.table() {
 		all := map[string]any{"identity": f.ID(), "folder": dir, "expires": f.NotAfter(), "renewal": f.RenewAt(), "managed": f.Managed(), "revoked": revoked}
 		if revoked == nil {
 			all["revokedUnknown"] = said
 		}
-		return c.out.value(all)
+		return p.value(all)
 	}
-	c.out.line("identity %s in %s", f.ID(), dir)
+	p.line("identity %s in %s", f.ID(), dir)
 	switch {
 	case revoked == nil:
-		c.out.line("revoked  not known, since control was not asked: %s; name it by --api HOST:PORT", said)
+		p.line("revoked  not known, since control was not asked: %s; name it by --api HOST:PORT", said)
 	case *revoked:
-		c.out.line("%s  by an operator, for good, says control at %s: it is answered nothing; take another name (fairlead identity list)", c.out.paint(red, "revoked"), said)
+		p.line("%s  by an operator, for good, says control at %s: it is answered nothing; take another name (fairlead identity list)", p.paint(red, "revoked"), said)
 	case said != "":
-		c.out.line("revoked  no, says control at %s", said)
+		p.line("revoked  no, says control at %s", said)
 	}
 	left := time.Until(f.NotAfter())
 	if left > 0 {
-		c.out.line("expires  %s, in %s", f.NotAfter().Local().Format("2006-01-02 15:04:05"), span(left))
+		p.line("expires  %s, in %s", f.NotAfter().Local().Format("2006-01-02 15:04:05"), span(left))
 	} else {
-		c.out.line("expired  %s, %s ago: it may renew itself still, and nothing else", f.NotAfter().Local().Format("2006-01-02 15:04:05"), span(-left))
+		p.line("expired  %s, %s ago: it may renew itself still, and nothing else", f.NotAfter().Local().Format("2006-01-02 15:04:05"), span(-left))
 	}
 	if f.Managed() {
-		c.out.line("renewed  by the host that wrote it")
+		p.line("renewed  by the host that wrote it")
 	} else {
-		c.out.line("renewed  by the resolver or agent that uses it, at one third of its life (from %s); or by: fairlead identity renew %s", f.RenewAt().Local().Format("2006-01-02"), dir)
+		p.line("renewed  by the resolver or agent that uses it, at one third of its life (from %s); or by: fairlead identity renew %s", f.RenewAt().Local().Format("2006-01-02"), dir)
 	}
 	return nil
 }
@@ -186,7 +186,7 @@ func (cmd *identityRenewCmd) Run(c *call) error {
 	}
 	if cmd.IfDue && time.Now().Before(f.RenewAt()) {
 		revoked, said := c.isRevoked(f)
-		return c.tell(f, cmd.Dir, revoked, said)
+		return c.out.tell(f, cmd.Dir, revoked, said)
 	}
 	address, err := c.tlsAddress()
 	if err != nil {
@@ -198,7 +198,7 @@ func (cmd *identityRenewCmd) Run(c *call) error {
 	if err := credential.Renew(c.ctx, f, renewAt(f, address)); err != nil {
 		return err
 	}
-	return c.tellIdentity(cmd.Dir)
+	return c.out.tellIdentity(cmd.Dir)
 }
 
 // dialBy finds the API as an operator, or shows the identity of a folder.

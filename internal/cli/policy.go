@@ -23,12 +23,7 @@ type policyGetCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *policyGetCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *policyGetCmd) Run(c *call, cl *client) error {
 	resp, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)

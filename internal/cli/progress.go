@@ -43,7 +43,7 @@ func (f following) kind() string {
 // the API goes away meanwhile it is dialled again until then.
 func (c *call) follow(cl *client, f following) error {
 	if f.wait.NoWait {
-		return c.askedFor(f)
+		return c.out.askedFor(f)
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, f.wait.Wait)
 	defer cancel()
@@ -83,14 +83,14 @@ func (c *call) follow(cl *client, f following) error {
 }
 
 // askedFor tells where to look at what is not waited for.
-func (c *call) askedFor(f following) error {
-	if !c.out.table() {
-		return c.out.value(struct {
+func (p *printer) askedFor(f following) error {
+	if !p.table() {
+		return p.value(struct {
 			Service    string `json:"service"`
 			Generation int32  `json:"generation"`
 		}{f.service, f.generation})
 	}
-	c.out.line("generation %d of %s is asked for: `fairlead status %s` shows how far it is", f.generation, f.service, f.service)
+	p.line("generation %d of %s is asked for: `fairlead status %s` shows how far it is", f.generation, f.service, f.service)
 	return nil
 }
 

@@ -17,40 +17,28 @@ type subscribersCmd struct {
 	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"How many are named, those that are behind first. Default: ${default}."`
 }
 
-func (cmd *subscribersCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.ListSubscribers(c.ctx, connect.NewRequest(&fairleadv1.ListSubscribersRequest{Service: cmd.Name, Most: cmd.Limit}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	m := resp.Msg
-	c.out.line("%s: view %s, held by %d that are connected", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
-	if m.GetRefused() > 0 {
-		c.out.line("%s", c.out.paint(red, fmt.Sprintf("%d more are refused by its policy, and may still pick by what they hold", m.GetRefused())))
-	}
-	if cmd.Versions {
-		c.tellVersions(m)
-	} else {
-		c.tellSubscribers(m.GetSubscribers())
-		if m.GetMore() > 0 {
-			c.out.line("and %d more: --limit N names more of them, --versions counts them", m.GetMore())
+func (cmd *subscribersCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListSubscribersRequest{Service: cmd.Name, Most: cmd.Limit}
+	return show(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
+		c.out.line("%s: view %s, held by %d that are connected", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
+		if m.GetRefused() > 0 {
+			c.out.line("%s", c.out.paint(red, fmt.Sprintf("%d more are refused by its policy, and may still pick by what they hold", m.GetRefused())))
 		}
-	}
-	if len(m.GetUnheard()) > 0 {
-		c.out.line("%s", c.out.paint(red, "who subscribes there is not known, because it did not answer: "+strings.Join(m.GetUnheard(), ", ")))
-	}
-	return nil
+		if cmd.Versions {
+			c.out.tellVersions(m)
+		} else {
+			c.out.tellSubscribers(m.GetSubscribers())
+			if m.GetMore() > 0 {
+				c.out.line("and %d more: --limit N names more of them, --versions counts them", m.GetMore())
+			}
+		}
+		if len(m.GetUnheard()) > 0 {
+			c.out.line("%s", c.out.paint(red, "who subscribes there is not known, because it did not answer: "+strings.Join(m.GetUnheard(), ", ")))
+		}
+	})
 }
 
-func (c *call) tellVersions(m *fairleadv1.ListSubscribersResponse) {
+func (p *printer) tellVersions(m *fairleadv1.ListSubscribersResponse) {
 	var rows [][]string
 	known := int32(0)
 	for _, v := range m.GetVersions() {
@@ -60,10 +48,10 @@ func (c *call) tellVersions(m *fairleadv1.ListSubscribersResponse) {
 	if none := m.GetCallers() - known; none > 0 {
 		rows = append(rows, []string{"none yet", fmt.Sprint(none), "-"})
 	}
-	c.out.rows("VERSION HOLDERS BEHIND", rows)
+	p.rows("VERSION HOLDERS BEHIND", rows)
 }
 
-func (c *call) tellSubscribers(all []*fairleadv1.SubscriberRow) {
+func (p *printer) tellSubscribers(all []*fairleadv1.SubscriberRow) {
 	var rows [][]string
 	for _, s := range all {
 		who := s.GetRole() + "/" + s.GetName()
@@ -72,9 +60,9 @@ func (c *call) tellSubscribers(all []*fairleadv1.SubscriberRow) {
 		}
 		var notes []string
 		if s.GetRefused() != nil {
-			notes = append(notes, c.out.paint(red, s.GetStands()))
+			notes = append(notes, p.paint(red, s.GetStands()))
 		} else if !s.GetConnected() {
-			notes = append(notes, c.out.paint(red, s.GetStands()))
+			notes = append(notes, p.paint(red, s.GetStands()))
 		}
 		if s.GetObjection() != "" {
 			notes = append(notes, "picks otherwise: "+s.GetObjection())
@@ -87,7 +75,7 @@ func (c *call) tellSubscribers(all []*fairleadv1.SubscriberRow) {
 			cmp.Or(s.GetLibrary(), "-"), cmp.Or(s.GetRoutes(), "-"), strings.Join(notes, "; "),
 		})
 	}
-	c.out.rows("WHO VERSION BEHIND HEARD LIBRARY ROUTES NOTE", rows)
+	p.rows("WHO VERSION BEHIND HEARD LIBRARY ROUTES NOTE", rows)
 }
 
 func behind(d *durationpb.Duration, holds bool) string {
@@ -105,12 +93,7 @@ type propagationCmd struct {
 }
 
 // Run shows it, and exits with 1 where a promise is not kept.
-func (cmd *propagationCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *propagationCmd) Run(c *call, cl *client) error {
 	resp, err := cl.GetPropagation(c.ctx, connect.NewRequest(&fairleadv1.GetPropagationRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
@@ -163,7 +146,7 @@ func (c *call) tellPropagation(m *fairleadv1.GetPropagationResponse) {
 	}
 	if len(m.GetBehind()) > 0 {
 		c.out.line("\nnot current:")
-		c.tellSubscribers(m.GetBehind())
+		c.out.tellSubscribers(m.GetBehind())
 	}
 }
 

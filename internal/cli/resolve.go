@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -34,64 +33,55 @@ func (cmd *resolveCmd) Run(c *call) error {
 	if cmd.Wait > 0 {
 		req.Wait = durationpb.New(cmd.Wait)
 	}
-	resp, err := cl.resolve.Resolve(c.ctx, connect.NewRequest(req))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.tellView(resp.Msg)
-	return nil
+	return show(c, cl.resolve.Resolve, req, c.out.tellView)
 }
 
-func (c *call) tellView(m *fairleadv1.ResolveResponse) {
-	c.out.line("%s at version %s of %s, %s", c.out.paint(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), from(m))
+func (p *printer) tellView(m *fairleadv1.ResolveResponse) {
+	p.line("%s at version %s of %s, %s", p.paint(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), from(m))
 	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
 		if f[1] != "" {
-			c.out.line("%-9s %s", f[0], f[1])
+			p.line("%-9s %s", f[0], f[1])
 		}
 	}
 	for _, k := range slices.Sorted(maps.Keys(m.GetLabels())) {
-		c.out.line("label     %s=%s", k, m.GetLabels()[k])
+		p.line("label     %s=%s", k, m.GetLabels()[k])
 	}
 	if m.GetDeleted() {
-		c.out.line("deleted   the service is gone: nobody picks any instance of it")
+		p.line("deleted   the service is gone: nobody picks any instance of it")
 	}
 	if m.GetEmpty() {
-		c.out.line("empty     it has no instances by intent")
+		p.line("empty     it has no instances by intent")
 	}
 	if len(m.GetAllowedCallers()) > 0 {
-		c.out.line("allowed   %s", strings.Join(m.GetAllowedCallers(), ", "))
+		p.line("allowed   %s", strings.Join(m.GetAllowedCallers(), ", "))
 	}
 	if m.GetAnyZone() {
-		c.out.line("zones     callers pick from all zones alike")
+		p.line("zones     callers pick from all zones alike")
 	}
 	for _, s := range m.GetShares() {
 		if len(m.GetShares()) > 1 {
-			c.out.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
+			p.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
 		}
 	}
 	for _, t := range m.GetTags() {
-		c.out.line("tag       %s is %s", t.GetName(), strings.Join(t.GetRevisions(), ", "))
+		p.line("tag       %s is %s", t.GetName(), strings.Join(t.GetRevisions(), ", "))
 	}
 	for _, k := range m.GetMarks() {
 		if k.GetDegradedConfidence() {
-			c.out.line("%s     health is disregarded in %s of %s: of %d that are counted, only %d are in rotation by their verdicts", c.out.paint(red, "guard"), zoneOf(k), k.GetGroup(), k.GetCounted(), k.GetIn())
+			p.line("%s     health is disregarded in %s of %s: of %d that are counted, only %d are in rotation by their verdicts", p.paint(red, "guard"), zoneOf(k), k.GetGroup(), k.GetCounted(), k.GetIn())
 		}
 	}
 	if m.GetObjection() != "" {
-		c.out.line("otherwise %s", m.GetObjection())
+		p.line("otherwise %s", m.GetObjection())
 	}
 	if m.GetRefused() != "" {
-		c.out.line("refused   %s", m.GetRefused())
+		p.line("refused   %s", m.GetRefused())
 	}
 	var rows [][]string
 	for _, e := range m.GetEndpoints() {
 		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightOf(e), capability(e), e.GetRevision()})
 	}
-	c.out.rows("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH REVISION", rows)
+	p.rows("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH REVISION", rows)
 }
 
 // from says where a view is from, and how old what is known is.

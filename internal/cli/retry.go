@@ -11,12 +11,7 @@ type retryCmd struct {
 	waitFlags
 }
 
-func (cmd *retryCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *retryCmd) Run(c *call, cl *client) error {
 	resp, err := cl.RetryService(c.ctx, connect.NewRequest(&fairleadv1.RetryServiceRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)

@@ -17,12 +17,7 @@ type identityRevokeCmd struct {
 }
 
 // Run names what to do next: whoever used it needs another.
-func (cmd *identityRevokeCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *identityRevokeCmd) Run(c *call, cl *client) error {
 	m := &fairleadv1.RevokeIdentityRequest{Name: cmd.Name, Reason: cmd.Reason}
 	if role, name, ok := strings.Cut(cmd.Name, "/"); ok {
 		m.Role, m.Name = role, name
@@ -51,40 +46,29 @@ func (cmd *identityRevokeCmd) Run(c *call) error {
 
 type identityListCmd struct{}
 
-func (cmd *identityListCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.identity.ListIdentities(c.ctx, connect.NewRequest(&fairleadv1.ListIdentitiesRequest{}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	if len(resp.Msg.GetIdentities()) == 0 {
-		c.out.line("No identities have been issued or revoked.")
-		return nil
-	}
-	var rows [][]string
-	for _, x := range resp.Msg.GetIdentities() {
-		state := "given"
-		if x.GetTimes() > 1 {
-			state = fmt.Sprintf("given %d times", x.GetTimes())
+func (cmd *identityListCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListIdentitiesRequest{}
+	return show(c, cl.identity.ListIdentities, req, func(m *fairleadv1.ListIdentitiesResponse) {
+		if len(m.GetIdentities()) == 0 {
+			c.out.line("No identities have been issued or revoked.")
+			return
 		}
-		if x.GetRevoked() != nil {
-			state = "revoked " + onDay(x.GetRevoked()) + " by " + orDefault(x.GetRevokedBy(), "somebody")
-			if x.GetReason() != "" {
-				state += ": " + x.GetReason()
+		var rows [][]string
+		for _, x := range m.GetIdentities() {
+			state := "given"
+			if x.GetTimes() > 1 {
+				state = fmt.Sprintf("given %d times", x.GetTimes())
 			}
+			if x.GetRevoked() != nil {
+				state = "revoked " + onDay(x.GetRevoked()) + " by " + orDefault(x.GetRevokedBy(), "somebody")
+				if x.GetReason() != "" {
+					state += ": " + x.GetReason()
+				}
+			}
+			rows = append(rows, []string{x.GetRole() + "/" + x.GetName(), onDay(x.GetGiven()), orDefault(x.GetGivenBy(), "-"), state})
 		}
-		rows = append(rows, []string{x.GetRole() + "/" + x.GetName(), onDay(x.GetGiven()), orDefault(x.GetGivenBy(), "-"), state})
-	}
-	c.out.rows("IDENTITY GIVEN BY STATE", rows)
-	return nil
+		c.out.rows("IDENTITY GIVEN BY STATE", rows)
+	})
 }
 
 func onDay(t *timestamppb.Timestamp) string {

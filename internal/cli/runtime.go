@@ -12,57 +12,41 @@ type flapsCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *flapsCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.ListFlaps(c.ctx, connect.NewRequest(&fairleadv1.ListFlapsRequest{Service: cmd.Name}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	if resp.Msg.GetObserving() {
-		c.out.line("%d changes in the last ten minutes", resp.Msg.GetChanges())
-	}
-	if len(resp.Msg.GetQuarantines()) == 0 {
-		c.out.line("no instance was quarantined")
-	}
-	for _, q := range resp.Msg.GetQuarantines() {
-		state := "over"
-		if q.GetInForce() {
-			state = c.out.paint(red, "in force")
+func (cmd *flapsCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListFlapsRequest{Service: cmd.Name}
+	return show(c, cl.ListFlaps, req, func(m *fairleadv1.ListFlapsResponse) {
+		if m.GetObserving() {
+			c.out.line("%d changes in the last ten minutes", m.GetChanges())
 		}
-		c.out.line("\n%s  quarantined %s for %s, %s", c.out.paint(bold, q.GetInstance()), clock(q.GetAt()), spanOf(q.GetLength()), state)
-		var rows [][]string
-		for _, t := range q.GetEarnedBy() {
-			rows = append(rows, []string{"", clock(t.GetAt()), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetWhy()})
+		if len(m.GetQuarantines()) == 0 {
+			c.out.line("no instance was quarantined")
 		}
-		c.out.rows("· AT FROM TO RULE WHY", rows)
-	}
-	return nil
+		for _, q := range m.GetQuarantines() {
+			state := "over"
+			if q.GetInForce() {
+				state = c.out.paint(red, "in force")
+			}
+			c.out.line("\n%s  quarantined %s for %s, %s", c.out.paint(bold, q.GetInstance()), clock(q.GetAt()), spanOf(q.GetLength()), state)
+			var rows [][]string
+			for _, t := range q.GetEarnedBy() {
+				rows = append(rows, []string{"", clock(t.GetAt()), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetWhy()})
+			}
+			c.out.rows("· AT FROM TO RULE WHY", rows)
+		}
+	})
 }
 
 type diffRuntimeCmd struct{}
 
 // Run compares, and exits with 1 where something differs.
-func (cmd *diffRuntimeCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *diffRuntimeCmd) Run(c *call, cl *client) error {
 	resp, err := cl.DiffRuntime(c.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
 	if err != nil {
 		return remote(err)
 	}
 	if c.out.table() {
 		plainFields(resp.Msg)
-		c.tellRuntime(resp.Msg)
+		c.out.tellRuntime(resp.Msg)
 	} else if err := c.out.message(resp.Msg); err != nil {
 		return err
 	}
@@ -77,9 +61,9 @@ func (cmd *diffRuntimeCmd) Run(c *call) error {
 	return nil
 }
 
-func (c *call) tellRuntime(m *fairleadv1.DiffRuntimeResponse) {
+func (p *printer) tellRuntime(m *fairleadv1.DiffRuntimeResponse) {
 	if !m.GetObserving() {
-		c.out.line("nothing is known yet: control has only just begun to observe")
+		p.line("nothing is known yet: control has only just begun to observe")
 		return
 	}
 	var rows [][]string
@@ -90,19 +74,19 @@ func (c *call) tellRuntime(m *fairleadv1.DiffRuntimeResponse) {
 		}
 		answers := "yes"
 		if !s.GetAnswers() {
-			answers = c.out.paint(red, "no")
+			answers = p.paint(red, "no")
 		}
 		rows = append(rows, []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, answers})
 	}
-	c.out.rows("SOURCE NAME LISTED REGISTERED LAG ANSWERS", rows)
+	p.rows("SOURCE NAME LISTED REGISTERED LAG ANSWERS", rows)
 	if len(m.GetDifferences()) == 0 {
-		c.out.line("no row differs")
+		p.line("no row differs")
 		return
 	}
-	c.out.line("")
+	p.line("")
 	rows = nil
 	for _, d := range m.GetDifferences() {
 		rows = append(rows, []string{d.GetSource(), d.GetName(), d.GetService(), d.GetInstance(), d.GetWhat(), d.GetAuthority(), d.GetRegistry()})
 	}
-	c.out.rows("SOURCE NAME SERVICE INSTANCE WHAT AUTHORITY REGISTRY", rows)
+	p.rows("SOURCE NAME SERVICE INSTANCE WHAT AUTHORITY REGISTRY", rows)
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -16,22 +15,8 @@ type statusCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *statusCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.out.status(resp.Msg)
-	return nil
+func (cmd *statusCmd) Run(c *call, cl *client) error {
+	return show(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, c.out.status)
 }
 
 func (p *printer) status(s *fairleadv1.GetStatusResponse) {
@@ -214,20 +199,9 @@ type revisionsCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *revisionsCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.ListRevisions(c.ctx, connect.NewRequest(&fairleadv1.ListRevisionsRequest{Service: cmd.Name}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.out.revisions(resp.Msg.GetRevisions())
-	return nil
+func (cmd *revisionsCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListRevisionsRequest{Service: cmd.Name}
+	return show(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
+		c.out.revisions(m.GetRevisions())
+	})
 }

@@ -67,12 +67,7 @@ type rollbackCmd struct {
 
 // Run says which revision it will be and why, and then goes back to that one or
 // to none.
-func (cmd *rollbackCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *rollbackCmd) Run(c *call, cl *client) error {
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
 	if err != nil {

@@ -37,7 +37,7 @@ func (cmd *contractTestCmd) Run(c *call) error {
 	}
 	if c.out.table() {
 		plainFields(resp.Msg)
-		c.tellTrial(resp.Msg, cmd.AllowPartial)
+		c.out.tellTrial(resp.Msg, cmd.AllowPartial)
 	} else if err := c.out.message(resp.Msg); err != nil {
 		return err
 	}
@@ -50,40 +50,40 @@ func (cmd *contractTestCmd) Run(c *call) error {
 	return nil
 }
 
-func (c *call) tellTrial(m *fairleadv1.TestContractResponse, partial bool) {
-	c.out.line("%s, %s to %s: %d s of evidence, %d s of them lost", m.GetService(), clock(m.GetFrom()), clock(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
-	c.out.line("the contract in force gives %d of the %d recorded changes again", m.GetReproduced(), m.GetRecorded())
-	c.tellRemovals("would have been removed", m.GetRemovals(), true)
-	c.tellRemovals("was removed, and would have stayed", m.GetSpared(), false)
+func (p *printer) tellTrial(m *fairleadv1.TestContractResponse, partial bool) {
+	p.line("%s, %s to %s: %d s of evidence, %d s of them lost", m.GetService(), clock(m.GetFrom()), clock(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
+	p.line("the contract in force gives %d of the %d recorded changes again", m.GetReproduced(), m.GetRecorded())
+	p.tellRemovals("would have been removed", m.GetRemovals(), true)
+	p.tellRemovals("was removed, and would have stayed", m.GetSpared(), false)
 	var rows [][]string
 	for _, t := range m.GetTrips() {
 		zone := t.GetZone()
 		if zone == "" {
 			zone = "(small zones)"
 		}
-		rows = append(rows, []string{clock(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), c.inForceToo(t.GetAlsoInForce())})
+		rows = append(rows, []string{clock(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.inForceToo(t.GetAlsoInForce())})
 	}
 	if len(rows) > 0 {
-		c.out.line("\nthe fraction guard would have tripped")
-		c.out.rows("AT ZONE GROUP IN IN-FORCE", rows)
+		p.line("\nthe fraction guard would have tripped")
+		p.rows("AT ZONE GROUP IN IN-FORCE", rows)
 	}
 	if m.GetDangerous() != "" {
-		c.out.line("\nit would be refused: %s", m.GetDangerous())
+		p.line("\nit would be refused: %s", m.GetDangerous())
 	}
-	verdict := c.out.paint(green, "no instance would have been removed that was not, and the guard would not have tripped")
+	verdict := p.paint(green, "no instance would have been removed that was not, and the guard would not have tripped")
 	if m.GetInconclusive() != "" {
-		c.out.line("\ntoo little was replayed: %s", m.GetInconclusive())
+		p.line("\ntoo little was replayed: %s", m.GetInconclusive())
 	}
 	switch {
 	case m.GetCondemned():
-		verdict = c.out.paint(red, "condemned: it would have removed what was not removed, or tripped the guard")
+		verdict = p.paint(red, "condemned: it would have removed what was not removed, or tripped the guard")
 	case m.GetInconclusive() != "" && !partial:
-		verdict = c.out.paint(red, "it is not known what it would have done: try a window that is retained (--since), or take it so (--allow-partial)")
+		verdict = p.paint(red, "it is not known what it would have done: try a window that is retained (--since), or take it so (--allow-partial)")
 	}
-	c.out.line("\n%s", verdict)
+	p.line("\n%s", verdict)
 }
 
-func (c *call) tellRemovals(heading string, all []*fairleadv1.TestedRemoval, compare bool) {
+func (p *printer) tellRemovals(heading string, all []*fairleadv1.TestedRemoval, compare bool) {
 	if len(all) == 0 {
 		return
 	}
@@ -95,17 +95,17 @@ func (c *call) tellRemovals(heading string, all []*fairleadv1.TestedRemoval, com
 	for _, r := range all {
 		row := []string{clock(r.GetAt()), r.GetInstance()}
 		if compare {
-			row = append(row, c.inForceToo(r.GetAlsoInForce()))
+			row = append(row, p.inForceToo(r.GetAlsoInForce()))
 		}
 		rows = append(rows, append(row, r.GetRule(), r.GetWhy()))
 	}
-	c.out.line("\n%s", heading)
-	c.out.rows(columns, rows)
+	p.line("\n%s", heading)
+	p.rows(columns, rows)
 }
 
-func (c *call) inForceToo(yes bool) string {
+func (p *printer) inForceToo(yes bool) string {
 	if yes {
 		return "too"
 	}
-	return c.out.paint(red, "not")
+	return p.paint(red, "not")
 }

@@ -17,33 +17,22 @@ type instancesCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *instancesCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	resp, err := cl.ListInstances(c.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: cmd.Name}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	if !resp.Msg.GetObserving() {
-		c.out.line("nothing is known yet: control has only just begun to observe")
-		return nil
-	}
-	var rows [][]string
-	for _, i := range resp.Msg.GetInstances() {
-		rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), share(i.GetWeight()), i.GetZone(), clock(i.GetSince()), confidence(i.GetConfidence()), i.GetRule()})
-	}
-	c.out.rows("INSTANCE SLOT STATE WEIGHT ZONE SINCE CONFIDENCE RULE", rows)
-	c.out.line("")
-	c.out.health(resp.Msg.GetHealth())
-	c.tellGuards(cmd.Name, resp.Msg.GetGuards())
-	return nil
+func (cmd *instancesCmd) Run(c *call, cl *client) error {
+	req := &fairleadv1.ListInstancesRequest{Service: cmd.Name}
+	return show(c, cl.ListInstances, req, func(m *fairleadv1.ListInstancesResponse) {
+		if !m.GetObserving() {
+			c.out.line("nothing is known yet: control has only just begun to observe")
+			return
+		}
+		var rows [][]string
+		for _, i := range m.GetInstances() {
+			rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), share(i.GetWeight()), i.GetZone(), clock(i.GetSince()), confidence(i.GetConfidence()), i.GetRule()})
+		}
+		c.out.rows("INSTANCE SLOT STATE WEIGHT ZONE SINCE CONFIDENCE RULE", rows)
+		c.out.line("")
+		c.out.health(m.GetHealth())
+		c.out.tellGuards(cmd.Name, m.GetGuards())
+	})
 }
 
 // share is a number between 0 and 1 as people read it.
@@ -63,29 +52,23 @@ func confidence(c *fairleadv1.Confidence) string {
 
 // explainInstance says why an instance's verdict is what it is.
 func (c *call) explainInstance(cl *client, service, instance string) error {
-	resp, err := cl.ExplainInstance(c.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	m, i := resp.Msg, resp.Msg.GetInstance()
-	c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.paint(bold, verdictText(i)), share(i.GetWeight()), clock(i.GetSince()))
-	c.out.line("rule      %s: %s", i.GetRule(), m.GetWhy())
-	for _, e := range m.GetEvidence() {
-		c.out.line("evidence  %s", e)
-	}
-	if s := m.GetRequestStats(); s != nil {
-		c.out.line("requests  %s", requestStatsText(s))
-	}
-	c.out.line("changes   by: %s", m.GetNext())
-	c.tellGuards(m.GetService(), m.GetGuards())
-	if m.GetView() != "" {
-		c.out.line("view      %s, %s", m.GetView(), heldBy(m.GetViewHolders()))
-	}
-	return nil
+	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
+	return show(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
+		m, i := m, m.GetInstance()
+		c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.paint(bold, verdictText(i)), share(i.GetWeight()), clock(i.GetSince()))
+		c.out.line("rule      %s: %s", i.GetRule(), m.GetWhy())
+		for _, e := range m.GetEvidence() {
+			c.out.line("evidence  %s", e)
+		}
+		if s := m.GetRequestStats(); s != nil {
+			c.out.line("requests  %s", requestStatsText(s))
+		}
+		c.out.line("changes   by: %s", m.GetNext())
+		c.out.tellGuards(m.GetService(), m.GetGuards())
+		if m.GetView() != "" {
+			c.out.line("view      %s, %s", m.GetView(), heldBy(m.GetViewHolders()))
+		}
+	})
 }
 
 // heldBy says who picks by the published view, and who does not.
@@ -129,26 +112,14 @@ type historyCmd struct {
 	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"How many of the newest. Default: ${default}."`
 }
 
-func (cmd *historyCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *historyCmd) Run(c *call, cl *client) error {
 	req := &fairleadv1.ListTransitionsRequest{Service: cmd.Name, Instance: cmd.Instance, Limit: cmd.Limit}
-	resp, err := cl.ListTransitions(c.ctx, connect.NewRequest(req))
-	if err != nil {
-		return remote(err)
-	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
-	}
-	plainFields(resp.Msg)
-	c.out.rows("AT INSTANCE FROM TO RULE WHY", historyRows(resp.Msg))
-	if resp.Msg.GetMissing() != "" {
-		c.out.line("not all of it could be read: %s", resp.Msg.GetMissing())
-	}
-	return nil
+	return show(c, cl.ListTransitions, req, func(m *fairleadv1.ListTransitionsResponse) {
+		c.out.rows("AT INSTANCE FROM TO RULE WHY", historyRows(m))
+		if m.GetMissing() != "" {
+			c.out.line("not all of it could be read: %s", m.GetMissing())
+		}
+	})
 }
 
 // historyRows are changes of verdicts, and between them what governs them.
@@ -184,12 +155,7 @@ type contractGetCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *contractGetCmd) Run(c *call) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (cmd *contractGetCmd) Run(c *call, cl *client) error {
 	resp, err := cl.GetContract(c.ctx, connect.NewRequest(&fairleadv1.GetContractRequest{Service: cmd.Name}))
 	if err != nil {
 		return remote(err)
