@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"sync/atomic"
@@ -16,12 +17,8 @@ type RetryBudget struct {
 }
 
 func (b *RetryBudget) fill() {
-	if b.Share == 0 {
-		b.Share = 0.2
-	}
-	if b.Floor == 0 {
-		b.Floor = 10
-	}
+	b.Share = cmp.Or(b.Share, 0.2)
+	b.Floor = cmp.Or(b.Floor, 10)
 }
 
 func (b *RetryBudget) check() error {

@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -85,21 +86,11 @@ func (c *Config) fill() {
 			}
 		}
 	}
-	if c.Identity == "" {
-		c.Identity = os.Getenv(EnvIdentity)
-	}
-	if c.Zone == "" {
-		c.Zone = os.Getenv(EnvZone)
-	}
-	if c.Revision == "" {
-		c.Revision = os.Getenv(EnvRevision)
-	}
-	if c.FirstView == 0 {
-		c.FirstView = time.Second
-	}
-	if c.Log == nil {
-		c.Log = slog.New(slog.DiscardHandler)
-	}
+	c.Identity = cmp.Or(c.Identity, os.Getenv(EnvIdentity))
+	c.Zone = cmp.Or(c.Zone, os.Getenv(EnvZone))
+	c.Revision = cmp.Or(c.Revision, os.Getenv(EnvRevision))
+	c.FirstView = cmp.Or(c.FirstView, time.Second)
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	c.Ejection.fill()
 	c.Retry.fill()
 }

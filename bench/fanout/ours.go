@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -185,10 +186,7 @@ func (p *publisher) turn(name string, i int) (out bool) {
 	p.target[name], p.touched[name] = &next, true
 	p.changes++
 	if out {
-		select {
-		case p.urgent <- struct{}{}:
-		default:
-		}
+		notify.Signal(p.urgent)
 	}
 	return out
 }

@@ -203,14 +203,12 @@ func say(env Env, err error) int {
 	if err == nil {
 		return ExitDone
 	}
-	var exit exitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[exitError](err); ok {
 		return exit.code
 	}
 	fmt.Fprintln(env.Stderr, "fairlead: "+plain(err.Error()))
 	hint := errcode.HintOf(err)
-	var input *naming.InputError
-	if errors.As(err, &input) {
+	if input, ok := errors.AsType[*naming.InputError](err); ok {
 		hint = input.Hint
 	}
 	if hint != "" {
@@ -220,8 +218,7 @@ func say(env Env, err error) int {
 }
 
 func exitCode(err error) int {
-	var input *naming.InputError
-	if errors.As(err, &input) {
+	if _, ok := errors.AsType[*naming.InputError](err); ok {
 		return ExitRefused
 	}
 	if unreachable(err) {

@@ -142,8 +142,7 @@ func (e *unreachableError) Unwrap() error { return e.err }
 
 // unreachable says whether err came from the way to the API, not from the API.
 func unreachable(err error) bool {
-	var way *unreachableError
-	if errors.As(err, &way) {
+	if _, ok := errors.AsType[*unreachableError](err); ok {
 		return true
 	}
 	var ce *connect.Error

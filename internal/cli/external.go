@@ -17,29 +17,24 @@ type externalSetCmd struct {
 	Endpoints []string `name:"endpoint" required:"" sep:"none" placeholder:"ADDRESS[,ZONE]" help:"HOST:PORT or a URL, and the zone it stands in. May be repeated."`
 }
 
-func (cmd *externalSetCmd) Run(c *call) error {
+func (cmd *externalSetCmd) Run(c *call, cl *client) error {
 	req := &fairleadv1.SetExternalRequest{Service: cmd.Name}
 	for _, e := range cmd.Endpoints {
 		address, zone, _ := strings.Cut(e, ",")
 		req.Endpoints = append(req.Endpoints, &fairleadv1.ExternalEndpoint{Address: address, Zone: zone})
 	}
-	return c.setExternal(req)
+	return c.setExternal(cl, req)
 }
 
 type externalDeleteCmd struct {
 	Name string `arg:"" help:"Name of the service."`
 }
 
-func (cmd *externalDeleteCmd) Run(c *call) error {
-	return c.setExternal(&fairleadv1.SetExternalRequest{Service: cmd.Name})
+func (cmd *externalDeleteCmd) Run(c *call, cl *client) error {
+	return c.setExternal(cl, &fairleadv1.SetExternalRequest{Service: cmd.Name})
 }
 
-func (c *call) setExternal(req *fairleadv1.SetExternalRequest) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (c *call) setExternal(cl *client, req *fairleadv1.SetExternalRequest) error {
 	return show(c, cl.SetExternal, req, func(m *fairleadv1.SetExternalResponse) {
 		c.out.tellExternals(m.GetExternal())
 	})

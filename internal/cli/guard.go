@@ -1,6 +1,10 @@
 package cli
 
-import fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+import (
+	"cmp"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
 
 type guardCmd struct {
 	Accept  guardAcceptCmd  `cmd:"" help:"Follow health: what it keeps out is withdrawn."`
@@ -15,18 +19,17 @@ type guardFlags struct {
 
 type guardAcceptCmd struct{ guardFlags }
 
-func (cmd *guardAcceptCmd) Run(c *call) error { return c.decideGuard(cmd.guardFlags, true) }
+func (cmd *guardAcceptCmd) Run(c *call, cl *client) error {
+	return c.decideGuard(cl, cmd.guardFlags, true)
+}
 
 type guardDeclineCmd struct{ guardFlags }
 
-func (cmd *guardDeclineCmd) Run(c *call) error { return c.decideGuard(cmd.guardFlags, false) }
+func (cmd *guardDeclineCmd) Run(c *call, cl *client) error {
+	return c.decideGuard(cl, cmd.guardFlags, false)
+}
 
-func (c *call) decideGuard(f guardFlags, accept bool) error {
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
+func (c *call) decideGuard(cl *client, f guardFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
 	return show(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
 		c.out.tellGuards(f.Name, m.GetDecided())
@@ -36,10 +39,7 @@ func (c *call) decideGuard(f guardFlags, accept bool) error {
 // tellGuards says what the guards of a service do that have tripped.
 func (p *printer) tellGuards(name string, all []*fairleadv1.GuardState) {
 	for _, g := range all {
-		where := g.GetZone()
-		if where == "" {
-			where = "its small zones"
-		}
+		where := cmp.Or(g.GetZone(), "its small zones")
 		p.line("guard     of %s in %s only %d of %d are in rotation by their verdicts, since %s: %s", g.GetGroup(), where, g.GetIn(), g.GetCounted(), clock(g.GetSince()), guardDoes(name, g))
 	}
 }

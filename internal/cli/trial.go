@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -57,10 +58,7 @@ func (p *printer) tellTrial(m *fairleadv1.TestContractResponse, partial bool) {
 	p.tellRemovals("was removed, and would have stayed", m.GetSpared(), false)
 	var rows [][]string
 	for _, t := range m.GetTrips() {
-		zone := t.GetZone()
-		if zone == "" {
-			zone = "(small zones)"
-		}
+		zone := cmp.Or(t.GetZone(), "(small zones)")
 		rows = append(rows, []string{clock(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.inForceToo(t.GetAlsoInForce())})
 	}
 	if len(rows) > 0 {

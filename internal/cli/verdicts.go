@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -138,10 +139,7 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 }
 
 func policyRow(p *fairleadv1.PolicyChange) []string {
-	author := p.GetBy()
-	if author == "" {
-		author = "somebody"
-	}
+	author := cmp.Or(p.GetBy(), "somebody")
 	return []string{clock(p.GetAt()), "-", "-", "-", p.GetWhat(), "set by " + author + ": " + strings.Join(p.GetChanges(), ", ")}
 }
 

@@ -6,6 +6,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -83,12 +84,8 @@ func newProcess(p options.Process) (*process, error) {
 	if err := keepToOurselves(); err != nil {
 		return nil, err
 	}
-	if p.Stdout == nil {
-		p.Stdout = io.Discard
-	}
-	if p.Stderr == nil {
-		p.Stderr = io.Discard
-	}
+	p.Stdout = cmp.Or(p.Stdout, io.Discard)
+	p.Stderr = cmp.Or(p.Stderr, io.Discard)
 	log, err := telemetry.NewLogger(p.Stderr, p.LogFormat, p.LogLevel)
 	if err != nil {
 		return nil, err

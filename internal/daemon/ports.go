@@ -53,15 +53,3 @@ func advertised(named, listening string) string {
 	}
 	return listening
 }
-
-// dialable turns an address that listens everywhere into one to dial from here.
-func dialable(address string) string {
-	host, port, err := net.SplitHostPort(address)
-	if err != nil {
-		return address
-	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-	return net.JoinHostPort(host, port)
-}

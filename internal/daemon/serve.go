@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
 
@@ -36,7 +37,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	}
 	c.listening = ln.Addr().String()
 	c.p.listeners.Store(c.listening, nil)
-	c.address = dialable(c.listening)
+	c.address = api.Dialable(c.listening)
 	if c.socket, err = unixsocket.Listen(filepath.Join(c.p.Data, options.SocketName)); err != nil {
 		return errors.Join(err, ln.Close())
 	}

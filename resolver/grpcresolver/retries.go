@@ -1,6 +1,7 @@
 package grpcresolver
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"strings"
@@ -61,10 +62,7 @@ func (t Retries) config() string {
 		LoadBalancing []map[string]struct{} `json:"loadBalancingConfig"`
 		Methods       []method              `json:"methodConfig,omitempty"`
 	}{LoadBalancing: []map[string]struct{}{{balancerName: {}}}}
-	attempts := t.Attempts
-	if attempts == 0 {
-		attempts = 2
-	}
+	attempts := cmp.Or(t.Attempts, 2)
 	m := method{RetryPolicy: policy{min(max(attempts, 2), 5), "0.01s", "0.1s", 2, []string{"UNAVAILABLE"}}}
 	for _, full := range t.Idempotent {
 		s, one, _ := strings.Cut(strings.TrimPrefix(full, "/"), "/")

@@ -1,6 +1,7 @@
 package httpresolver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -167,9 +168,7 @@ func (a *attempt) give() (*http.Response, error) {
 // address makes the request that goes to one instance; its body is set later.
 func address(req *http.Request, to string) (*http.Request, error) {
 	out := req.Clone(req.Context())
-	if out.Host == "" {
-		out.Host = req.URL.Host
-	}
+	out.Host = cmp.Or(out.Host, req.URL.Host)
 	if !strings.Contains(to, "://") {
 		out.URL.Host = to
 		return out, nil

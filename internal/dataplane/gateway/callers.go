@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // callers are the connections that requests come by. One goroutine looks at all
@@ -57,10 +59,7 @@ func (cs *callers) remove(c *caller) {
 // wakeUp is called after a request began.
 func (cs *callers) wakeUp() {
 	if cs.sleeps.Load() && cs.sleeps.CompareAndSwap(true, false) {
-		select {
-		case cs.wake <- struct{}{}:
-		default: // it is awake, and has not looked yet
-		}
+		notify.Signal(cs.wake)
 	}
 }
 

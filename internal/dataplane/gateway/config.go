@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -104,9 +105,7 @@ func (c *Config) check() error {
 	case c.Tables == nil:
 		return errors.New("cannot make a gateway without a holder of the route table")
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Watch == nil {
 		c.Watch = func(l net.Listener, _ string) net.Listener { return l }
 	}

@@ -49,8 +49,7 @@ func (c *conn) readFields() (http.Header, error) {
 	if c.broke != nil { // the parser calls a line that is cut off malformed
 		return nil, c.broke
 	}
-	var bad textproto.ProtocolError
-	if errors.As(err, &bad) {
+	if bad, ok := errors.AsType[textproto.ProtocolError](err); ok {
 		err = fmt.Errorf("%w: %s", errMalformed, bad)
 	}
 	return nil, err

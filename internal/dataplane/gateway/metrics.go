@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
 // metrics of a gateway. What is counted per request is looked up once per table.
@@ -108,47 +110,30 @@ func (m *metrics) done(x *exchange, took time.Duration) {
 	m.latency.Observe(took.Seconds())
 }
 
-// gauges are read from the rooms when they are asked for.
-type gauges struct {
-	room                             *room
-	waiting, leases, credits, served *prometheus.Desc
-	views                            *prometheus.Desc
-}
-
-func newGauges(rm *room) *gauges {
-	by := []string{"service", "group"}
-	return &gauges{
-		room:    rm,
-		waiting: prometheus.NewDesc("fairlead_gateway_waiting", "Requests that wait for a lease.", by, nil),
-		leases:  prometheus.NewDesc("fairlead_gateway_leases", "Leases held.", by, nil),
-		credits: prometheus.NewDesc("fairlead_gateway_credits", "Credits owned, those in use included.", by, nil),
-		views:   prometheus.NewDesc("fairlead_gateway_view", "The view that a service's instances are chosen by; its counter is the value.", []string{"service", "incarnation", "epoch"}, nil),
-		served:  prometheus.NewDesc("fairlead_gateway_table", "The route table in force; its counter is the value.", []string{"incarnation", "epoch"}, nil),
-	}
-}
-
-// Describe is part of prometheus.Collector.
-func (g *gauges) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{g.waiting, g.leases, g.credits, g.served, g.views} {
-		ch <- d
-	}
-}
-
-// Collect is part of prometheus.Collector.
-func (g *gauges) Collect(ch chan<- prometheus.Metric) {
-	for _, s := range g.room.sums() {
-		for d, v := range map[*prometheus.Desc]int{g.waiting: s.waiting, g.leases: s.leases, g.credits: s.credits} {
-			ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(v), s.service, s.group)
+// newGauges reports queue sizes and the view and route table versions in use.
+func newGauges(rm *room) prometheus.Collector {
+	c := &telemetry.Collector{Prefix: "fairlead_gateway_"}
+	waiting := c.Desc("waiting", "Requests that wait for a lease.", "service", "group")
+	leases := c.Desc("leases", "Leases held.", "service", "group")
+	credits := c.Desc("credits", "Credits owned, those in use included.", "service", "group")
+	views := c.Desc("view", "The view that a service's instances are chosen by; its counter is the value.", "service", "incarnation", "epoch")
+	served := c.Desc("table", "The route table in force; its counter is the value.", "incarnation", "epoch")
+	c.Scrape = func(out telemetry.Samples) {
+		for _, s := range rm.sums() {
+			out.Gauge(waiting, float64(s.waiting), s.service, s.group)
+			out.Gauge(leases, float64(s.leases), s.service, s.group)
+			out.Gauge(credits, float64(s.credits), s.service, s.group)
+		}
+		for _, s := range rm.inForce() {
+			v := s.Version
+			out.Gauge(views, float64(v.Counter), s.Name, v.Incarnation, uitoa(v.Epoch))
+		}
+		if ix := rm.index.Load(); ix != nil {
+			v := ix.version
+			out.Gauge(served, float64(v.Counter), v.Incarnation, uitoa(v.Epoch))
 		}
 	}
-	for _, s := range g.room.inForce() {
-		v := s.Version
-		ch <- prometheus.MustNewConstMetric(g.views, prometheus.GaugeValue, float64(v.Counter), s.Name, v.Incarnation, uitoa(v.Epoch))
-	}
-	if ix := g.room.index.Load(); ix != nil {
-		v := ix.version
-		ch <- prometheus.MustNewConstMetric(g.served, prometheus.GaugeValue, float64(v.Counter), v.Incarnation, uitoa(v.Epoch))
-	}
+	return c
 }
 
 func (m *metrics) register(r prometheus.Registerer, rm *room) error {

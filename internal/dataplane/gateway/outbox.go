@@ -5,6 +5,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // outbox gathers what one poll stream is to be told, until its sender takes it.
@@ -34,10 +35,7 @@ func (o *outbox) change(f func()) {
 	o.mu.Lock()
 	f()
 	o.mu.Unlock()
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
+	notify.Signal(o.wake)
 }
 
 func (o *outbox) command(c *dispatch.Command) {

@@ -3,7 +3,9 @@ package gateway
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -142,10 +144,7 @@ func (p *pool) closeIdle(d time.Duration) {
 func (p *pool) close() (done <-chan struct{}) {
 	p.mu.Lock()
 	p.closed = true
-	all := make([]*conn, 0, len(p.live))
-	for c := range p.live {
-		all = append(all, c)
-	}
+	all := slices.Collect(maps.Keys(p.live))
 	p.idle = nil
 	p.doneLocked()
 	p.mu.Unlock()

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -52,10 +53,7 @@ func (rm *room) wantLocked(ix *index) {
 // relent has requests that have waited for long answered by whoever can.
 func (rm *room) relent(now time.Duration) {
 	rm.mu.Lock()
-	shards := make([]*shard, 0, len(rm.shards))
-	for _, sh := range rm.shards {
-		shards = append(shards, sh)
-	}
+	shards := slices.Collect(maps.Values(rm.shards))
 	rm.mu.Unlock()
 	for _, sh := range shards {
 		sh.mu.Lock()

@@ -7,6 +7,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,9 +110,7 @@ func Open(cfg Config) (*Relay, error) {
 }
 
 func (c *Config) fill() {
-	if c.Linger == 0 {
-		c.Linger = time.Hour
-	}
+	c.Linger = cmp.Or(c.Linger, time.Hour)
 	if c.Reporter == nil {
 		peer := c.Peer
 		c.Reporter = func(ctx context.Context) (string, error) {
@@ -122,9 +121,7 @@ func (c *Config) fill() {
 	if c.Clock == nil {
 		c.Clock = time.Now
 	}
-	if c.Log == nil {
-		c.Log = slog.New(slog.DiscardHandler)
-	}
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
 // restore serves what is on disk.

@@ -2,6 +2,7 @@
 package routeclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -120,9 +121,7 @@ func Open(cfg Config) (*Client, error) {
 }
 
 func (c *Config) fill() {
-	if c.Session == "" {
-		c.Session = rand.Text()
-	}
+	c.Session = cmp.Or(c.Session, rand.Text())
 	if c.Refuse == nil {
 		c.Refuse = routetable.Route.Check
 	}
@@ -132,9 +131,7 @@ func (c *Config) fill() {
 	if c.Jitter == nil {
 		c.Jitter = mathrand.Float64
 	}
-	if c.Log == nil {
-		c.Log = slog.New(slog.DiscardHandler)
-	}
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
 // Table is the table in force; nil when none was ever held. It never waits.

@@ -6,6 +6,7 @@
 package routestream
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -77,12 +78,8 @@ func New(cfg Config) *Server {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	if cfg.Beat == 0 {
-		cfg.Beat = time.Second
-	}
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
+	cfg.Beat = cmp.Or(cfg.Beat, time.Second)
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Server{
 		cfg:     cfg,
 		frames:  map[frameKey]*frame{},

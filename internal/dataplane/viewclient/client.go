@@ -3,6 +3,7 @@
 package viewclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -147,9 +148,7 @@ func Open(cfg Config) (*Client, error) {
 }
 
 func (c *Config) fill() {
-	if c.Session == "" {
-		c.Session = rand.Text()
-	}
+	c.Session = cmp.Or(c.Session, rand.Text())
 	if c.Passer != nil {
 		c.OnConnect = c.Passer.Beside
 	}
@@ -162,9 +161,7 @@ func (c *Config) fill() {
 	if c.Clock == nil {
 		c.Clock = time.Now
 	}
-	if c.Log == nil {
-		c.Log = slog.New(slog.DiscardHandler)
-	}
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	if c.NameFunc == nil {
 		c.NameFunc = func() string { return c.Name }
 	}

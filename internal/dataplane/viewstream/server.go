@@ -108,12 +108,8 @@ func New(cfg Config) *Server {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	if cfg.Beat == 0 {
-		cfg.Beat = time.Second
-	}
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
+	cfg.Beat = cmp.Or(cfg.Beat, time.Second)
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.Views == nil {
 		cfg.Views = &viewwatch.Watch{AllowEarlierEpochs: cfg.Relay, Log: cfg.Log}
 		cfg.Acks = acks.New(cfg.Views, acks.Config{Clock: cfg.Clock, Relay: cfg.Relay})

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -70,9 +71,7 @@ func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	if rev.Value.State == service.RevisionRetired {
 		return nil
 	}
-	if rev.Value.Reason == "" {
-		rev.Value.Reason = "nothing referred to it"
-	}
+	rev.Value.Reason = cmp.Or(rev.Value.Reason, "nothing referred to it")
 	rev.Value.State = service.RevisionRetired
 	r.Stage(putRevision(rev), checkDoc(service.KindCatalog, c.op.service, s.Catalog))
 	r.Text("%s is retired", rev.Value.Name)

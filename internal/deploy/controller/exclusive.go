@@ -102,7 +102,7 @@ func (h *handover) giveBack(ctx context.Context, r *saga.Run, reason string) err
 			h.op.log.Warn("what served before does not answer; requests wait for what is asked for now", "revision", lead, "why", err)
 			return nil
 		}
-		if f := (*saga.Failure)(nil); errors.As(err, &f) && service.IsReleaseFailure(f.Code) {
+		if f, ok := errors.AsType[*saga.Failure](err); ok && service.IsReleaseFailure(f.Code) {
 			// Retrying the compensation would only block a fix. The hosts keep restarting the
 			// revision, and route repair releases the queued requests once it is live.
 			note := fmt.Sprintf("; the previous revision %s failed to restart (%s)", lead, f.Code)

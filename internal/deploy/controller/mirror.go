@@ -302,10 +302,7 @@ func (m *mirror) reached() uint64 {
 }
 
 func (m *mirror) wakeReconciler() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
+	notify.Signal(m.wake)
 }
 
 // updateRevokedLocked recomputes the revoked slots of the given services and reports whether the

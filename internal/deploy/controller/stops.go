@@ -2,6 +2,7 @@ package controller
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 
@@ -38,10 +39,7 @@ func (s *stops) end(name, instance string) {
 func (s *stops) of(name string) []service.StopWait {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []service.StopWait
-	for _, w := range s.all[name] {
-		out = append(out, w)
-	}
+	out := slices.Collect(maps.Values(s.all[name]))
 	slices.SortFunc(out, func(a, b service.StopWait) int {
 		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
 	})

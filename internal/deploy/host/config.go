@@ -108,9 +108,7 @@ func (c Config) withDefaults() (Config, error) {
 	c.Path = cmp.Or(c.Path, "/usr/local/bin:/usr/bin:/bin")
 	c.LogMax = cmp.Or(c.LogMax, 8<<20)
 	c.Timing = c.Timing.withDefaults()
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Now == nil {
 		c.Now = time.Now
 	}

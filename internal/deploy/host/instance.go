@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // instance is one process, from before its start until it is forgotten:
@@ -61,7 +62,7 @@ func (in *instance) runs() bool { return in.state != workload.InstanceExited }
 func (sv *supervisor) tend(in *instance) {
 	sv.credits.Add(credits.Instance{
 		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainOf(in),
-		Token: in.token, Recheck: func() { wake(in.poke) },
+		Token: in.token, Recheck: func() { notify.Signal(in.poke) },
 	}, in.wasLive)
 	sv.workers.Go(func() { sv.awaitEnd(in) })
 	sv.workers.Go(func() { sv.look(in) })

@@ -87,10 +87,7 @@ func (l *launcher) checkTemplate(t service.Template) error {
 		return checkDigest(t.Artifact)
 	}
 	// A relative command without a folder of its own runs in an empty one.
-	dir := t.Dir
-	if dir == "" {
-		dir = l.dir.Path(dirWork)
-	}
+	dir := cmp.Or(t.Dir, l.dir.Path(dirWork))
 	_, err := process.FindCommand(t.Command[0], dir, cmp.Or(t.Env["PATH"], l.cfg.Path))
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // outgoing is what the leader has not been told yet: instances that changed
@@ -27,14 +28,14 @@ func newOutgoing() outgoing {
 // touchLocked has the leader told of an instance.
 func (o *outgoing) touchLocked(in *instance) {
 	o.dirty[in.rec.ID] = true
-	wake(o.some)
+	notify.Signal(o.some)
 }
 
 // goneLocked has the leader told that an instance is forgotten.
 func (o *outgoing) goneLocked(in *instance) {
 	delete(o.dirty, in.rec.ID)
 	o.gone[in.rec.ID] = true
-	wake(o.some)
+	notify.Signal(o.some)
 }
 
 // fullReport is all that there is; what was waiting to be told is part of it.

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -32,15 +33,7 @@ func (s *slot) id() string { return s.rec.Assignment.Slot }
 
 func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}, 1)} }
 
-func (s *slot) stir() { wake(s.wake) }
-
-// wake signals a channel of capacity one, unless a signal is already pending.
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
+func (s *slot) stir() { notify.Signal(s.wake) }
 
 // endedLocked counts an instance that ended by itself, and sets the back-off.
 func (s *slot) endedLocked(in *instance, lived time.Duration, t Timing) {

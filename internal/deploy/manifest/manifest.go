@@ -159,8 +159,7 @@ func oneDocument(text []byte) (d Service, empty bool, err error) {
 }
 
 func mistyped(err error) error {
-	var wrong *json.UnmarshalTypeError
-	if errors.As(err, &wrong) {
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		hint := ""
 		if wrong.Type.Kind() == reflect.String {
 			hint = "put it into quotes"

@@ -1,6 +1,7 @@
 package saga
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -134,12 +135,8 @@ func (r *Run) settle(e *Engine, d Definition, cause, undone error) {
 
 func (r *Run) wait(e *Engine, now time.Time) {
 	first, most := e.First, e.Max
-	if first == 0 {
-		first = DefaultFirst
-	}
-	if most == 0 {
-		most = DefaultMax
-	}
+	first = cmp.Or(first, DefaultFirst)
+	most = cmp.Or(most, DefaultMax)
 	next := min(2*r.Record.Backoff, most)
 	r.Record.Backoff = max(next, first)
 	r.Record.RetryAt = now.Add(r.Record.Backoff)

@@ -369,7 +369,7 @@ func TestNamesThatAreMadeOfANameFitIntoALabel(t *testing.T) {
 	if err := naming.CheckTag(name, tag); err != nil {
 		t.Error(err)
 	}
-	if got := naming.URL(naming.TagHost("blue", naming.LocalHost("hello")), 8080); got != "http://blue---hello.localhost:8080/" {
+	if got := naming.URL("blue"+naming.TagSeparator+naming.LocalHost("hello"), 8080); got != "http://blue---hello.localhost:8080/" {
 		t.Error(got)
 	}
 	if got := naming.URL("hello.localhost", 80); got != "http://hello.localhost/" {

@@ -1,6 +1,7 @@
 package assemble
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/view"
@@ -111,10 +112,7 @@ func (a *Assembler) remember(g *gathering, members []Member, in []int32) memory 
 
 // trips reports whether too few are in rotation. A trip ends with a margin.
 func (a *Assembler) trips(in, counted int, tripped bool) bool {
-	fraction := a.Policy.Fraction
-	if fraction == 0 {
-		fraction = view.DefaultFraction
-	}
+	fraction := cmp.Or(a.Policy.Fraction, view.DefaultFraction)
 	if tripped {
 		fraction = min(fraction+margin, 1000)
 	}

@@ -2,7 +2,9 @@ package eligibility
 
 import (
 	"encoding/json"
+	"fmt"
 	"math"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -240,4 +242,24 @@ func BenchmarkFold(b *testing.B) {
 		now++
 		s.Fold(c, e, Facts{}, now)
 	}
+}
+
+// DampingTable says what failures of several shares take, for a person.
+func (c Contract) DampingTable() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%-8s %-10s %s\n", "failing", "by probes", "by outcomes")
+	show := func(n int, decides bool) string {
+		switch {
+		case !decides:
+			return "not alone"
+		case n == Never:
+			return "never"
+		}
+		return fmt.Sprintf("%d s", n)
+	}
+	for _, share := range []Permille{1000, 750, 500, 400, 300, 250, 200, 100, 50} {
+		d := c.DampingAt(share)
+		fmt.Fprintf(&b, "%-8s %-10s %s\n", fmt.Sprintf("%d%%", share/10), show(d.Probes, c.probesDecide()), show(d.Outcomes, c.callersDecide()))
+	}
+	return b.String()
 }

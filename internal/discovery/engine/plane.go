@@ -9,6 +9,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -141,9 +142,7 @@ func New(cfg Config) *Plane {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Views == nil {
 		cfg.Views = nobody{}
 	}
@@ -225,10 +224,7 @@ func (t *term) run(ctx context.Context) {
 
 // hurry has what is urgent published within the window.
 func (t *term) hurry() {
-	select {
-	case t.hurried <- struct{}{}:
-	default: // it is on its way
-	}
+	notify.Signal(t.hurried)
 }
 
 func (p *Plane) set(t *term) {

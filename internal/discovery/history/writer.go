@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -145,10 +146,7 @@ func (r *Writer) Queue(all []Record) (written <-chan struct{}, some bool) {
 		r.waiting = slices.Delete(r.waiting, r.writing, r.writing+over)
 		r.dropped += uint64(over)
 	}
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	notify.Signal(r.wake)
 	return r.written, true
 }
 

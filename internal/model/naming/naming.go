@@ -105,9 +105,6 @@ func localOwner(labels []string) string {
 // LocalHost is the host name that every service has.
 func LocalHost(service string) string { return service + "." + LocalDomain }
 
-// TagHost is the host name by which a tagged revision alone is reached.
-func TagHost(tag, host string) string { return tag + TagSeparator + host }
-
 // URL is where a host name is reached by a gateway that listens on port; a
 // zero port is left out.
 func URL(host string, port uint16) string {

@@ -2,6 +2,8 @@ package slo
 
 import (
 	"hash/fnv"
+	"maps"
+	"slices"
 	"time"
 )
 
@@ -47,11 +49,7 @@ func place(service string) float64 {
 
 // Waiting are the services of which something waits.
 func (r *Rest) Waiting() []string {
-	out := make([]string, 0, len(r.since))
-	for name := range r.since {
-		out = append(out, name)
-	}
-	return out
+	return slices.Collect(maps.Keys(r.since))
 }
 
 // Oldest is how long the oldest has waited; zero where nothing waits.

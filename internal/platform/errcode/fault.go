@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Code is one of the closed set. A Code is itself an error, so that it serves
@@ -44,12 +45,7 @@ func (c Code) Error() string { return string(c) }
 
 // Known says whether c is one of the closed set.
 func (c Code) Known() bool {
-	for _, k := range Codes() {
-		if c == k {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(Codes(), c)
 }
 
 // Error is an error with a code and, where there is something that the reader
@@ -106,12 +102,10 @@ func HintOf(err error) string {
 
 // find reads err as an Error whose message is err's own, whole.
 func find(err error) *Error {
-	var own *Error
-	if errors.As(err, &own) {
+	if own, ok := errors.AsType[*Error](err); ok {
 		return &Error{Code: own.Code, Message: err.Error(), Hint: own.Hint, cause: err}
 	}
-	var code Code
-	if errors.As(err, &code) {
+	if code, ok := errors.AsType[Code](err); ok {
 		return &Error{Code: code, Message: err.Error(), cause: err}
 	}
 	if remote := fromWire(err); remote != nil {

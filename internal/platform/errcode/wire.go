@@ -130,8 +130,7 @@ func codeOfWire(c connect.Code) Code {
 
 // fromWire reads a Connect error or a gRPC status; nil when err is neither.
 func fromWire(err error) *Error {
-	var ce *connect.Error
-	if errors.As(err, &ce) {
+	if ce, ok := errors.AsType[*connect.Error](err); ok {
 		out := &Error{Code: codeOfWire(ce.Code()), Message: ce.Message(), cause: wireCause(err, ce.Code())}
 		for _, d := range ce.Details() {
 			if v, verr := d.Value(); verr == nil {

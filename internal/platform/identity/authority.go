@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/rand"
 	"crypto/x509"
@@ -61,9 +62,7 @@ func HasAuthority(dir string) (bool, error) {
 // folder is locked until Close: a second process gets [fsutil.ErrLocked], unless both
 // share it.
 func OpenAuthority(dir string, opt AuthorityOptions) (*Authority, error) {
-	if opt.TrustDomain == "" {
-		opt.TrustDomain = DefaultTrustDomain
-	}
+	opt.TrustDomain = cmp.Or(opt.TrustDomain, DefaultTrustDomain)
 	if opt.Lifetime <= 0 {
 		opt.Lifetime = DefaultLifetime
 	}

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -95,10 +96,7 @@ func (u use) identity(rec TokenRecord) (ID, error) {
 	if u.req.Role != "" && u.req.Role != rec.Role {
 		return ID{}, fmt.Errorf("%w for role %s: it is for role %s", ErrTokenInvalid, u.req.Role, rec.Role)
 	}
-	name := u.req.Name
-	if name == "" {
-		name = rec.Name
-	}
+	name := cmp.Or(u.req.Name, rec.Name)
 	if rec.Name != "" && name != rec.Name {
 		return ID{}, fmt.Errorf("%w for the name %q: it is for %q", ErrTokenInvalid, name, rec.Name)
 	}

@@ -167,8 +167,7 @@ func (e *ConflictError) Error() string {
 
 // AsConflict returns the conflict in err, or nil.
 func AsConflict(err error) *ConflictError {
-	var c *ConflictError
-	if errors.As(err, &c) {
+	if c, ok := errors.AsType[*ConflictError](err); ok {
 		return c
 	}
 	return nil

@@ -1,6 +1,7 @@
 package telemetry
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,9 +41,7 @@ type Ops struct {
 
 // NewOps makes the port, not yet listening. log is slog.Default when nil.
 func NewOps(log *slog.Logger) *Ops {
-	if log == nil {
-		log = slog.Default()
-	}
+	log = cmp.Or(log, slog.Default())
 	o := &Ops{log: log, registry: prometheus.NewRegistry(), accepts: newAcceptErrors()}
 	o.registry.MustRegister(o.accepts, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	o.server = &http.Server{ReadHeaderTimeout: 5 * time.Second}

@@ -3,6 +3,7 @@
 package tlssplit
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -31,9 +32,7 @@ type Splitter struct {
 // Split returns two listeners whose connections are *tls.Conn values with a completed handshake.
 // It closes ln when both are closed.
 func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
-	if o.Log == nil {
-		o.Log = slog.Default()
-	}
+	o.Log = cmp.Or(o.Log, slog.Default())
 	if o.HandshakeTimeout <= 0 {
 		o.HandshakeTimeout = 10 * time.Second
 	}

@@ -122,14 +122,14 @@ func (a *adminAPI) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoR
 func (a *adminAPI) gatewayURL() string {
 	for _, g := range a.gateways.States() {
 		if g.Public != "" {
-			return "http://" + dialable(g.Public) + "/"
+			return "http://" + Dialable(g.Public) + "/"
 		}
 	}
 	return ""
 }
 
-// dialable turns an address that listens everywhere into one that can be dialled here.
-func dialable(address string) string {
+// Dialable turns an address that listens everywhere into one that can be dialled here.
+func Dialable(address string) string {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return address

@@ -9,6 +9,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -101,7 +102,7 @@ func TestARevisionThatSomethingRefersToIsNotDeletedAndItIsSaidWhy(t *testing.T) 
 func TestWhatIsAskedForTodayKeepsItsRecordThoughItFailed(t *testing.T) {
 	w := newWorld(t, sqliteStore(t))
 	w.twoRevisions()
-	template := templateOf(w.wanted().GetTemplate())
+	template := servicepb.Template(w.wanted().GetTemplate())
 	w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", LastRevision: 3, Latest: "hello-00001"})
 	w.put(service.KindRevision, "hello-00002", service.Revision{Name: "hello-00002", Service: "hello", Number: 2, State: service.RevisionFailed, Digest: template.Digest(w.st.Incarnation())})
 	is(t, w.deleteRevision("hello-00002"), errcode.Conflict, "keeps it from being tried again")

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -29,7 +30,7 @@ func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *connect.Request
 	out.Published, out.Callers, out.More, out.Unheard = h.Published.String(), int32(h.Callers), int32(h.More), h.Unheard
 	out.Refused = int32(h.Refused)
 	for _, v := range h.Versions {
-		out.Versions = append(out.Versions, &fairleadv1.HeldVersion{Version: v.Version.String(), Holders: int32(v.Holders), Behind: duration(v.Behind)})
+		out.Versions = append(out.Versions, &fairleadv1.HeldVersion{Version: v.Version.String(), Holders: int32(v.Holders), Behind: wire.DurationProto(v.Behind)})
 	}
 	tables := a.tables()
 	for _, r := range h.Rows {
@@ -56,8 +57,8 @@ func subscriberTo(r routing.ViewHolder) *fairleadv1.SubscriberRow {
 	return &fairleadv1.SubscriberRow{
 		Stands: stands, Until: until,
 		Role: r.Role, Name: r.Name, Via: r.Via, Library: r.Library, Version: r.Version.String(), Current: r.Current, Connected: r.Connected,
-		Behind: duration(r.Behind), Silent: durationpb.New(r.Silent), Objection: r.Objection,
-		Refused: duration(r.Refused),
+		Behind: wire.DurationProto(r.Behind), Silent: durationpb.New(r.Silent), Objection: r.Objection,
+		Refused: wire.DurationProto(r.Refused),
 	}
 }
 
@@ -73,7 +74,7 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[
 		return connect.NewResponse(out), a.health.known(ctx, name)
 	}
 	out.Published, out.Callers = r.Published.String(), int32(r.Callers)
-	out.Disconnected, out.ExpectedWithin = int32(r.Disconnected), duration(r.ExpectedWithin)
+	out.Disconnected, out.ExpectedWithin = int32(r.Disconnected), wire.DurationProto(r.ExpectedWithin)
 	for i := range r.Latency {
 		out.Latencies = append(out.Latencies, latencyTo(slo.Kind(i), &r.Latency[i]))
 	}
@@ -87,14 +88,14 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[
 		out.Behind = append(out.Behind, subscriberTo(row))
 	}
 	window, why := a.views.Sheds()
-	out.Shed, out.ShedWhy = duration(window), why
+	out.Shed, out.ShedWhy = wire.DurationProto(window), why
 	return connect.NewResponse(out), nil
 }
 
 func latencyTo(k slo.Kind, h *slo.Histogram) *fairleadv1.PropagationLatency {
 	at := func(share float64) *durationpb.Duration {
 		within, _ := h.Quantile(share)
-		return duration(within)
+		return wire.DurationProto(within)
 	}
 	return &fairleadv1.PropagationLatency{Kind: k.String(), Acknowledged: int64(h.Count()), Half: at(0.5), P99: at(0.99), P999: at(0.999)}
 }

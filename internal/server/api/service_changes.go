@@ -11,7 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
 // Deploy writes the next generation, bound to the one that the caller read.
@@ -19,7 +21,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	m := req.Msg
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
-			Template: templateOf(m.GetTemplate()), Instances: int(m.GetInstances()),
+			Template: servicepb.Template(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 		},
 		SetTraffic: m.GetSetTraffic(), Traffic: targetsOf(m.GetTraffic()),
@@ -52,7 +54,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 		out := &fairleadv1.WatchDeploymentResponse{}
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{
-				Step: s.Name, State: s.State, Text: s.Text, Took: duration(s.Took),
+				Step: s.Name, State: s.State, Text: s.Text, Took: wire.DurationProto(s.Took),
 				Began: timestamp(s.Began), Attempt: p.Attempt, Revision: p.Revision,
 			})
 		}

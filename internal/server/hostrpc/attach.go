@@ -5,6 +5,7 @@
 package hostrpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -76,9 +77,7 @@ type Server struct {
 
 // New makes a server that no host has attached to yet.
 func New(cfg Config) *Server {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}

@@ -1,6 +1,7 @@
 package hosttest
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -66,9 +67,7 @@ func (s *Sim) stopLocked(h *simHost, st service.Stop) {
 		return
 	}
 	sl.stopped, sl.drain = true, st.Drain
-	if sl.drain == 0 {
-		sl.drain = 30 * time.Second
-	}
+	sl.drain = cmp.Or(sl.drain, 30*time.Second)
 	s.pumpLocked(h, sl)
 }
 

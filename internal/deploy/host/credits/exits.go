@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // ending is an instance whose process has ended, as long as some gateway may
@@ -104,8 +106,5 @@ func (b *Broker) settleEndings() {
 
 // settleSoon has endings settled at once.
 func (b *Broker) settleSoon() {
-	select {
-	case b.settle <- struct{}{}:
-	default: // about to be done anyway
-	}
+	notify.Signal(b.settle)
 }

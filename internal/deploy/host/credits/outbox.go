@@ -5,6 +5,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 // outbox holds what one gateway is still to be told, one entry per instance:
@@ -53,10 +54,7 @@ func (o *outbox) put(instance string, change func(*due)) {
 		o.order = append(o.order, instance)
 	}
 	change(d)
-	select {
-	case o.some <- struct{}{}:
-	default: // the sender is awake
-	}
+	notify.Signal(o.some)
 }
 
 func (o *outbox) offer(in *instance, grant int) {

@@ -2,6 +2,7 @@ package logs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -132,10 +133,7 @@ func (s Sender) logSources(o *pb.LogOrder) ([]Source, error) {
 }
 
 func (r *reader) begin(o *pb.LogOrder) ([]*pb.LogLine, error) {
-	n := int(o.GetTailLines())
-	if n == 0 {
-		n = defaultTail
-	}
+	n := cmp.Or(int(o.GetTailLines()), defaultTail)
 	lines, at, err := r.in.File.tail(n)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the output of instance %s: %w", r.in.ID, err)

@@ -2,6 +2,7 @@ package process
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -74,9 +75,7 @@ func (t *Tree) findSocket(addr netip.AddrPort, deep bool) SocketState {
 	own := map[uint64]string{} // :: inode → link
 	holders, strangers := t.sessionOf(deep)
 	for _, pid := range holders {
-		for inode, link := range socketsOf(pid) {
-			own[inode] = link
-		}
+		maps.Copy(own, socketsOf(pid))
 	}
 	s := judgeSockets(all, own, addr)
 	if s.held == nil && len(strangers) > 0 {

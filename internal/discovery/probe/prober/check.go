@@ -1,6 +1,7 @@
 package prober
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,10 +46,7 @@ type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 // look makes one look, over a connection of its own: a kept one would not
 // notice a port that closed.
 func (t *Target) look(ctx context.Context, dial Dial) Look {
-	timeout := t.Check.Timeout
-	if timeout == 0 {
-		timeout = time.Second
-	}
+	timeout := cmp.Or(t.Check.Timeout, time.Second)
 	began := time.Now()
 	within, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 const (
@@ -62,10 +63,7 @@ func (o *outbox) add(l Look) {
 		o.waiting = o.waiting[1:]
 	}
 	o.waiting = append(o.waiting, waiting{l, time.Now()})
-	select {
-	case o.some <- struct{}{}:
-	default:
-	}
+	notify.Signal(o.some)
 }
 
 // take gives what is to be told next; nothing where nothing waits.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -71,9 +72,7 @@ type watched struct {
 
 // New makes a prober without targets.
 func New(cfg Config) *Prober {
-	if cfg.AtOnce == 0 {
-		cfg.AtOnce = 512
-	}
+	cfg.AtOnce = cmp.Or(cfg.AtOnce, 512)
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
@@ -130,10 +129,7 @@ func (p *Prober) Now(id string) {
 }
 
 func (p *Prober) wakeUp() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	notify.Signal(p.wake)
 }
 
 // Run looks until ctx ends, and returns when no look is in flight.

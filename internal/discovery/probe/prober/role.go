@@ -1,6 +1,7 @@
 package prober
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,9 +65,7 @@ type Role struct {
 
 // NewRole makes a role that does nothing until it is run.
 func NewRole(cfg RoleConfig) *Role {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	r := &Role{cfg: cfg, log: cfg.Logger.With("prober", cfg.Name), out: newOutbox(), targets: map[uint32]Target{}}
 	r.metrics = newMetrics(cfg.Name, cfg.Metrics, r.out)
 	r.prober = New(Config{Name: cfg.Name, Dial: cfg.Dial, Report: r.report})

@@ -7,12 +7,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -132,10 +134,7 @@ func (sc *Scheduler) targetChanged(id string) {
 }
 
 func (sc *Scheduler) wakeAssigner() {
-	select {
-	case sc.wake <- struct{}{}:
-	default:
-	}
+	notify.Signal(sc.wake)
 }
 
 // ProberName returns the name of a prober, or "" if it is unknown.
@@ -153,10 +152,7 @@ func (sc *Scheduler) enter(m *proberMember) {
 
 // sorted are the members, by name.
 func (sc *Scheduler) sorted() []*proberMember {
-	out := make([]*proberMember, 0, len(sc.members))
-	for _, m := range sc.members {
-		out = append(out, m)
-	}
+	out := slices.Collect(maps.Values(sc.members))
 	slices.SortFunc(out, func(a, b *proberMember) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }

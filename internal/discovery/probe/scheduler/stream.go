@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -138,10 +139,7 @@ func (s *ProberStream) Done() <-chan struct{} { return s.done }
 func (s *ProberStream) Wake() <-chan struct{} { return s.wake }
 
 func (s *ProberStream) wakeUp() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	notify.Signal(s.wake)
 }
 
 // Beat notes that the prober was heard.

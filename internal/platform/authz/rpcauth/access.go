@@ -170,10 +170,5 @@ func (r Rule) covers(procedure string) bool {
 	if !ok || method == "" || strings.Contains(method, "/") {
 		return false
 	}
-	for _, p := range r.Procedures {
-		if p == procedure || p == service+"/*" {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(r.Procedures, procedure) || slices.Contains(r.Procedures, service+"/*")
 }

@@ -6,6 +6,7 @@
 package memory
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -65,9 +66,7 @@ func New(o Options) *Backend {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	if o.Retention == 0 {
-		o.Retention = store.Retention
-	}
+	o.Retention = cmp.Or(o.Retention, store.Retention)
 	if o.Incarnation == "" {
 		var b [16]byte
 		rand.Read(b[:]) // never fails, by its contract

@@ -13,6 +13,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,18 +71,10 @@ type faults struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Schema == "" {
-		o.Schema = "fairlead"
-	}
-	if o.Retention == 0 {
-		o.Retention = store.Retention
-	}
-	if o.LogRows == 0 {
-		o.LogRows = 500_000
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Schema = cmp.Or(o.Schema, "fairlead")
+	o.Retention = cmp.Or(o.Retention, store.Retention)
+	o.LogRows = cmp.Or(o.LogRows, 500_000)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	o.limits = o.limits.withDefaults()
 	return o
 }

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -143,10 +144,7 @@ func (q *Queue) put(r *Request) error {
 }
 
 func (q *Queue) signal() {
-	select {
-	case q.filled <- struct{}{}:
-	default:
-	}
+	notify.Signal(q.filled)
 }
 
 // Len is how many wait.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -31,10 +32,7 @@ func (s *Store) grown(commits []store.Commit) {
 		return
 	}
 	s.logged = 0
-	select {
-	case s.long <- struct{}{}:
-	default: // it was asked for already
-	}
+	notify.Signal(s.long)
 }
 
 // checkpoints is the goroutine that brings the log into the file, until the

@@ -17,8 +17,7 @@ import (
 
 // primary returns SQLite's primary result code in err, or zero.
 func primary(err error) int {
-	var e *driver.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*driver.Error](err); ok {
 		return e.Code() & 0xff
 	}
 	return 0

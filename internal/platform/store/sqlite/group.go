@@ -104,8 +104,7 @@ func (e *commitError) Unwrap() error { return e.cause }
 // an error nothing was answered; unless that is a commitError nothing was written.
 func (s *Store) attempt(group []*queue.Request) error {
 	answers, err := s.transact(group)
-	var failed *commitError
-	if errors.As(err, &failed) {
+	if _, ok := errors.AsType[*commitError](err); ok {
 		return err
 	}
 	if err != nil {

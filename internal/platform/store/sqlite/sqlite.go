@@ -10,6 +10,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,24 +53,14 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	if o.Retention == 0 {
-		o.Retention = store.Retention
-	}
-	if o.LogBytes == 0 {
-		o.LogBytes = 64 << 20
-	}
+	o.Retention = cmp.Or(o.Retention, store.Retention)
+	o.LogBytes = cmp.Or(o.LogBytes, 64<<20)
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
-	if o.checkpoint == 0 {
-		o.checkpoint = 1000
-	}
-	if o.synchronous == "" {
-		o.synchronous = "FULL"
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	o.checkpoint = cmp.Or(o.checkpoint, 1000)
+	o.synchronous = cmp.Or(o.synchronous, "FULL")
 	return o
 }
 

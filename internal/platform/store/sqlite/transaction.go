@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -68,9 +69,7 @@ func (t *transaction) do(r *queue.Request, full bool) (store.Result, error) {
 	}
 	t.position.sequence = sequence
 	t.position.logBytes += size
-	if t.position.oldest == 0 {
-		t.position.oldest = t.now
-	}
+	t.position.oldest = cmp.Or(t.position.oldest, t.now)
 	t.commits = append(t.commits, c)
 	return store.Result{Sequence: sequence}, nil
 }
