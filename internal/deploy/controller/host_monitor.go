@@ -103,7 +103,7 @@ func (m *hostMonitor) mayLeave(h workload.HostState) (service.Release, bool) {
 // the rules for strays. Honest hosts have such instances after the authority was replaced. This
 // runs outside the workers, so that forged reports cannot delay a service's operations.
 func (m *hostMonitor) watchRejected(ctx context.Context) {
-	for retry.Sleep(ctx, reportWait); ctx.Err() == nil; retry.Sleep(ctx, reportWait) {
+	for retry.Sleep(ctx, reportWait) {
 		var alerts []alert.Alert
 		rejected := map[string][]workload.Instance{}
 		for _, h := range m.hosts.States() {

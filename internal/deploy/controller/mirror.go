@@ -301,9 +301,7 @@ func (m *mirror) reached() uint64 {
 	return m.sequence
 }
 
-func (m *mirror) wakeReconciler() {
-	notify.Signal(m.wake)
-}
+func (m *mirror) wakeReconciler() { notify.Signal(m.wake) }
 
 // updateRevokedLocked recomputes the revoked slots of the given services and reports whether the
 // route table changes as a result.

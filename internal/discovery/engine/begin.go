@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -103,6 +104,7 @@ func (p *Plane) begin(ctx context.Context, l Lead) *term {
 // had is what the store held when the term began.
 type had struct {
 	probers  []store.Document
+	owners   []store.Document
 	handles  map[string]uint32            // by instance ID
 	recorded map[string]history.Record    // :: instance → its last record
 	rows     map[string]registry.Instance // :: instance → its row
@@ -112,14 +114,14 @@ type had struct {
 // load reads the contracts, the recorded transitions and the rows.
 func (t *term) load(ctx context.Context) (h had, ok bool) {
 	docs := map[string][]store.Document{}
-	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber} {
+	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
 		var err error
 		if docs[kind], _, err = t.p.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
 			t.log.Warn("cannot load discovery state", "kind", kind, "error", err)
 			return h, false
 		}
 	}
-	h = had{trips: docs[KindGuard], probers: docs[scheduler.KindProber], handles: map[string]uint32{}}
+	h = had{trips: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], handles: map[string]uint32{}}
 	h.recorded, h.rows = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
 	return h, t.readSettings(ctx)
 }
@@ -189,18 +191,15 @@ func (t *term) standing(h had, sources []source.Source) (rows []registry.Instanc
 		h.handles[id] = x.Row.Handle
 		last = max(last, x.Tick)
 	}
+	traits := map[registry.Source]source.Traits{}
+	for _, s := range sources {
+		if traits[s.Name()] = s.Traits(); s.Traits().Renewed {
+			t.records.Adopt(s.Name(), h.rows, h.owners)
+		}
+	}
 	for id, row := range h.rows {
 		h.handles[id] = row.Handle
-		var traits source.Traits
-		for _, s := range sources {
-			if s.Name() == row.Source {
-				traits = s.Traits()
-			}
-		}
-		if traits.Renewed {
-			t.records.Adopt(row)
-		}
-		if row.Gone || traits.Deployed && (!t.lead.Knows(row.Service) || t.lead.Excluded(row.Scope)) {
+		if row.Gone || traits[row.Source].Deployed && (!t.lead.Knows(row.Service) || t.lead.Excluded(row.Scope)) {
 			t.records.Unstage(id)
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
@@ -329,6 +330,26 @@ func TestLease_NameIsReleasedWithLastInstanceInLaterTerm(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			if got, err := ownership.Owner(context.Background(), r.store, "m"); got != want || err != nil {
 				t.Errorf("after %d deregistrations: owner = %q, %v; want %q", i+1, got, err, want)
+			}
+		}
+	})
+}
+
+func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
+	inRegion(t, func(r *rig) {
+		ctx := context.Background()
+		var tx records.Tx
+		tx.Put(history.KindInstance, "corrupt", 0, "not an instance")
+		tx.Put(ownership.Kind, "m", 0, ownership.Record{Service: "m", Source: ownership.Lease})
+		tx.Put(ownership.Kind, "web", 0, ownership.Record{Service: "web", Source: ownership.Host})
+		if err := tx.Commit(ctx, r.store); err != nil {
+			t.Fatal(err)
+		}
+		defer r.begin().stop()
+		time.Sleep(5 * time.Second)
+		for name, want := range map[string]string{"m": "", "web": ownership.Host} {
+			if got, err := ownership.Owner(ctx, r.store, name); got != want || err != nil {
+				t.Errorf("owner of %s = %q, %v; want %q", name, got, err, want)
 			}
 		}
 	})

@@ -404,9 +404,25 @@ func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
 	return err
 }
 
-// Adopt takes over an instance that an earlier term stored with Persist.
-func (r *Writer) Adopt(x registry.Instance) {
-	r.names.Track(ownerOf(x), store.Key{Kind: KindInstance, Name: x.ID})
+// Adopt takes over the instances that a source stored with Persist in earlier terms, and releases
+// the source's names that have no readable instance.
+func (r *Writer) Adopt(source registry.Source, rows map[string]registry.Instance, owners []store.Document) {
+	used := map[string]bool{}
+	for id, x := range rows {
+		if x.Source == source {
+			used[x.Service] = true
+			r.names.Track(ownerOf(x), store.Key{Kind: KindInstance, Name: id})
+		}
+	}
+	for _, d := range owners {
+		var owner ownership.Record
+		if !used[d.Name] && json.Unmarshal(d.Body, &owner) == nil && owner.Source == string(source) {
+			// Deleting a placeholder releases the name unless an instance is created first.
+			id := "placeholder." + d.Name
+			r.names.Track(owner, store.Key{Kind: KindInstance, Name: id})
+			r.Unstage(id)
+		}
+	}
 }
 
 func ownerOf(x registry.Instance) ownership.Record {

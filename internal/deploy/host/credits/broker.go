@@ -156,7 +156,7 @@ func (b *Broker) follow(list map[string]string) {
 	for _, e := range b.endings {
 		e.Waiting = slices.DeleteFunc(e.Waiting, func(n string) bool { _, ok := list[n]; return !ok })
 	}
-	b.settleSoon()
+	notify.Signal(b.settle)
 }
 
 // sendLocked hands moves of the ledger to the gateways they are for.

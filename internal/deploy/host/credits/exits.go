@@ -36,7 +36,7 @@ func (b *Broker) Exited(id string, port int, offered bool) {
 		}
 	}
 	b.endings[id] = e
-	b.settleSoon()
+	notify.Signal(b.settle)
 }
 
 // PendingExits returns the exited instances whose ports are still allocated, and whether a
@@ -70,7 +70,7 @@ func (b *Broker) acknowledged(gateway, instance string) {
 	defer b.mu.Unlock()
 	if e := b.endings[instance]; e != nil {
 		e.Waiting = slices.DeleteFunc(e.Waiting, func(n string) bool { return n == gateway })
-		b.settleSoon()
+		notify.Signal(b.settle)
 	}
 }
 
@@ -102,9 +102,4 @@ func (b *Broker) settleEndings() {
 	if err := b.SaveExits(); err != nil {
 		b.log.Error("cannot keep the ends of instances", "error", err)
 	}
-}
-
-// settleSoon has endings settled at once.
-func (b *Broker) settleSoon() {
-	notify.Signal(b.settle)
 }
