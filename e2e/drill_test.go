@@ -23,7 +23,7 @@ type drilled struct {
 	}
 	Verdict struct {
 		Held             bool
-		Against, Notes   []string
+		Against, Notes   []struct{ Reason, Message string }
 		Calls            string
 		Failed           string
 		Unroutable       string
@@ -40,7 +40,7 @@ func TestADrillOnARunningSystemShowsThatNotOneCallFailsWithoutControl(t *testing
 	l.more(50)
 	d := f.start("cluster", "drill", "control-plane", "--for", "6s", "--yes", "-o", "json")
 	eventually(t, "control stays away, and its API says so", func() bool {
-		return strings.Contains(f.run("status", "hello").all(), "a drill keeps control away")
+		return strings.Contains(f.run("status", "hello").all(), "DrillRunning")
 	})
 
 	if r := f.run("cluster", "drill", "control-plane", "--yes"); r.code == 0 || !strings.Contains(r.all(), "a drill is under way") {
@@ -88,13 +88,13 @@ func TestADrillEndsByItselfThoughItsCommandIsKilledAndNotWithoutBeingAsked(t *te
 	d.waitFor("control is away")
 	d.kill()
 	eventually(t, "control leads again", func() bool {
-		return strings.Contains(f.run("events", "hello").stdout, "a drill kept control away for 5s")
+		return strings.Contains(f.run("events", "hello", "-o", "json").stdout, "DrillEnded")
 	})
 
 	d = f.start("cluster", "drill", "control-plane", "--for", "10m", "--yes")
 	d.waitFor("control is away")
 	f.must("cluster", "drill", "end")
-	if err := d.wait(); err == nil || !strings.Contains(d.out.String(), "it was ended early") {
+	if err := d.wait(); err == nil || !strings.Contains(d.out.String(), "DrillAborted") {
 		t.Errorf("one that was ended early: %v\n%s", err, d.out)
 	}
 }

@@ -40,7 +40,7 @@ func TestUnderAnExclusiveHandoverOldAndNewNeverRunAtOnceAndRequestsWait(t *testi
 
 	solo.expect("solo-00001", "solo-00002")
 	d := p.start(release("2")...)
-	waits := regexp.MustCompile(`requests are held since [0-9:]+, and [1-9][0-9]* waits? \(.*\n  they wait for `)
+	waits := regexp.MustCompile(`Requests queued since \S+ [1-9][0-9]* \(.*\n  Waiting for `)
 	eventually(t, "explain says how many requests wait, and for what", func() bool { return waits.MatchString(p.must("explain", "solo").stdout) })
 	if err := d.wait(); err != nil {
 		t.Errorf("the deploy ended with %v:\n%s", err, d.out)

@@ -77,7 +77,7 @@ func TestAHostThatEndsInOrderLosesNothingAndWhatItRanIsServedByOthersBeforeItsEn
 	}
 	leaves.again()
 	p.bothAttached()
-	note := "hello: 4 of 4 instances on host " + stays.name + "; " + leaves.name + " has room; `fairlead restart hello` spreads them"
+	note := "hello: 4 of 4 instances are on host " + stays.name + ", and " + leaves.name
 	for _, args := range [][]string{{"hosts"}, {"status", "hello"}, {"explain", "hello"}} {
 		if out := p.must(args...).stdout; !strings.Contains(out, note) {
 			t.Errorf("%v does not say that they gathered on one host:\n%s", args, out)
@@ -144,7 +144,7 @@ func TestHostsAreDrainedUndrainedAndRetired(t *testing.T) {
 		}
 	}
 	eventually(t, "nothing runs there", func() bool {
-		return strings.Contains(p.must("hosts").stdout, "h1: it is drained: nothing runs there") && len(p.liveOn("hello", "h2")) == 2
+		return strings.Contains(p.must("hosts", "-o", "json").stdout, "HostDrained") && len(p.liveOn("hello", "h2")) == 2
 	})
 
 	p.control.kill()
@@ -159,10 +159,10 @@ func TestHostsAreDrainedUndrainedAndRetired(t *testing.T) {
 
 	// Nothing else can take them: they stay, and it is said.
 	out := p.must("hosts", "drain", "h2").stdout
-	if !strings.Contains(out, "stays (hello 2)") || !strings.Contains(out, "host h1: it is drained") {
+	if !strings.Contains(out, "Cannot move instances hello=2") || !strings.Contains(out, "host h1: it is drained") {
 		t.Errorf("it says %q", out)
 	}
-	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "nothing else can take") {
+	if out := p.must("explain", "hello", "-o", "json").stdout; !strings.Contains(out, "DrainBlocked") {
 		t.Errorf("explain does not say that they stay:\n%s", out)
 	}
 	c.more(50)

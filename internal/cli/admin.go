@@ -71,7 +71,7 @@ func views(g *fairleadv1.GatewayStatus) string {
 }
 
 type gatewaysRetireCmd struct {
-	Name string `arg:"" help:"Name of the gateway."`
+	Name string `arg:"" noun:"gateway" help:"Name of the gateway."`
 }
 
 func (cmd *gatewaysRetireCmd) Run(c *call, cl *client) error {

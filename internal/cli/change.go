@@ -7,7 +7,7 @@ import (
 )
 
 type scaleCmd struct {
-	Name      string `arg:"" help:"Name of the service."`
+	Name      string `arg:"" noun:"service" help:"Name of the service."`
 	Instances int32  `arg:"" help:"How many instances shall run."`
 	waitFlags
 }
@@ -21,7 +21,7 @@ func (cmd *scaleCmd) Run(c *call, cl *client) error {
 }
 
 type restartCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 	waitFlags
 }
 
@@ -34,7 +34,7 @@ func (cmd *restartCmd) Run(c *call, cl *client) error {
 }
 
 type deleteCmd struct {
-	Name     string `arg:"" help:"Name of the service."`
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
 	Revision string `name:"revision" placeholder:"REV" help:"Delete the record of this revision only; refused while something refers to it."`
 	waitFlags
 }

@@ -273,7 +273,7 @@ func nameless(wrong *kong.ParseError) string {
 		return ""
 	}
 	for what, lists := range map[string]string{"service": "get", "gateway": "gateways", "host": "hosts"} {
-		if strings.HasPrefix(node.Positional[0].Help, "Name of the "+what) {
+		if node.Positional[0].Tag.Get("noun") == what {
 			return fmt.Sprintf("Name the %s: %s NAME; `fairlead %s` lists them. ", what, node.FullPath(), lists)
 		}
 	}

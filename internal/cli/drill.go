@@ -72,7 +72,7 @@ func (p *printer) tellDoubts(m *fairleadv1.PrepareDrillResponse) {
 	}
 	p.line("%d are connected; of these would not route as they should:", m.GetParties())
 	for _, d := range m.GetDoubts() {
-		p.line("  %s", p.paint(red, d))
+		p.line("  %s", p.paint(red, alertText(d)))
 	}
 }
 
@@ -132,10 +132,10 @@ func (p *printer) tellDrill(d *fairleadv1.Drill) {
 	p.line("the table of who may route by what: %d asked for by name, the most silent one heard %s ago", v.GetAsked(), spanOf(v.GetSilent()))
 	p.tellRoutersAfter(d.GetRouters())
 	for _, n := range v.GetNotes() {
-		p.line("note: %s", n)
+		p.line("note: %s", alertText(n))
 	}
 	for _, a := range v.GetAgainst() {
-		p.line("%s", p.paint(red, "against: "+a))
+		p.line("%s", p.paint(red, "against: "+alertText(a)))
 	}
 	if v.GetHeld() {
 		p.line("%s", p.paint(green, "the claim held: no call failed for want of control, and everybody in the table stands as before"))
@@ -156,7 +156,7 @@ func (p *printer) tellRoutersAfter(all []*fairleadv1.DrillRouter) {
 		}
 		rows = append(rows, []string{
 			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), holds, cmp.Or(r.GetServes(), "-"),
-			spanOf(r.GetSilent()), cmp.Or(strings.Join(r.GetAgainst(), "; "), "-"),
+			spanOf(r.GetSilent()), cmp.Or(messages(r.GetAgainst()), "-"),
 		})
 	}
 	if len(rows) > 0 {
@@ -178,4 +178,11 @@ func (cmd *drillEndCmd) Run(c *call, cl *client) error {
 		c.out.line("control answers again")
 	}
 	return nil
+}
+
+func messages(all []*fairleadv1.Condition) (text string) {
+	for _, c := range all {
+		text += " " + c.GetMessage()
+	}
+	return strings.TrimSpace(text)
 }

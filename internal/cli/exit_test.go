@@ -285,7 +285,7 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 	p.must(t, "automatic", "on")
 	installation := [][2]string{
 		{"version", "go platform version"},
-		{"cluster info", "alarms epoch gatewayUrl guarantee incarnation leading store version"},
+		{"cluster info", "alerts epoch gatewayUrl guarantee incarnation leading store version"},
 		{"hosts", "hosts notes"},
 		{"source diff", "differences observing sources"},
 		{"gateways", "gateways"},
@@ -295,11 +295,11 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 		p.answersWith(t, r[0], r[1])
 	}
 	p.must(t, "gateway", "gw")
-	const ended = "hint lastLines outcome reason reasonCode retryAt revision serving step url"
+	const ended = "hint lastLines outcome reason reasonCode retryAt revision serving step traffic url"
 	for _, r := range append([][2]string{
 		{"deploy hello --env A=1 -- python3", ended}, // changes, and changes nothing the second time
 		{"get hello", "at by deleted generation hostNames instances paused round service template traffic"},
-		{"status hello", "alarms deleting deployment failedRelease generation health hostNames instances missing needsOperator notes observedGeneration paused pinned refused revisions routes service stops traffic url view viewHolders wantedTraffic warm warmUntil"},
+		{"status hello", "alerts deleting deployment failedRelease generation health hostNames instances missing notes observedGeneration paused pinned refused revisions routes service stops traffic url view viewHolders wantedTraffic warm warmUntil"},
 		{"rollout history hello", "revisions"},
 		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},
@@ -308,7 +308,7 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 		{"health history hello", "missing policies transitions"},
 		{"contract get hello", "contract declared service"},
 		{"health flaps hello", "changes observing quarantines service"},
-		{"rollback hello --to hello-00001 --dry-run", "generation reason revision warm"},
+		{"rollback hello --to hello-00001 --dry-run", "generation reason reasonCode revision warm"},
 	}, installation...) {
 		p.answersWith(t, r[0], r[1])
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 type explainCmd struct {
-	Name string `arg:"" name:"service[/instance]" help:"Name of the service, or of one instance of it: SERVICE/INSTANCE."`
+	Name string `arg:"" name:"service[/instance]" noun:"service" help:"Name of the service, or of one instance of it: SERVICE/INSTANCE."`
 }
 
 func (cmd *explainCmd) Run(c *call, cl *client) error {
@@ -16,12 +16,12 @@ func (cmd *explainCmd) Run(c *call, cl *client) error {
 	}
 	req := &fairleadv1.ExplainServiceRequest{Service: cmd.Name}
 	return show(c, cl.ExplainService, req, func(m *fairleadv1.ExplainServiceResponse) {
-		c.out.line("%s: %s", m.GetService(), m.GetSummary())
+		c.out.line("%s: %s", m.GetService(), m.GetSummary().GetMessage())
 		c.out.health(m.GetHealth())
 		for _, s := range m.GetSections() {
 			c.out.line("\n%s", c.out.paint(bold, s.GetTitle()))
 			for _, l := range s.GetLines() {
-				c.out.line("  %s", l)
+				c.out.line("  %s", l.GetMessage())
 			}
 		}
 	})

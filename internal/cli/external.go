@@ -13,7 +13,7 @@ type externalCmd struct {
 }
 
 type externalSetCmd struct {
-	Name      string   `arg:"" help:"Name of the service."`
+	Name      string   `arg:"" noun:"service" help:"Name of the service."`
 	Endpoints []string `name:"endpoint" required:"" sep:"none" placeholder:"ADDRESS[,ZONE]" help:"HOST:PORT or a URL, and the zone it stands in. May be repeated."`
 }
 
@@ -27,7 +27,7 @@ func (cmd *externalSetCmd) Run(c *call, cl *client) error {
 }
 
 type externalDeleteCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *externalDeleteCmd) Run(c *call, cl *client) error {

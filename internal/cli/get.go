@@ -11,7 +11,7 @@ import (
 )
 
 type getCmd struct {
-	Name    string `arg:"" optional:"" help:"Name of the service; all services when it is left out."`
+	Name    string `arg:"" optional:"" noun:"service" help:"Name of the service; all services when it is left out."`
 	ShowEnv bool   `name:"show-env" help:"Show the values of environment variables too."`
 }
 

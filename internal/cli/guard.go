@@ -12,7 +12,7 @@ type guardCmd struct {
 }
 
 type guardFlags struct {
-	Name  string `arg:"" help:"Name of the service."`
+	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Of this request group only."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"In this zone only."`
 }

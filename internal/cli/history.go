@@ -7,7 +7,7 @@ import (
 )
 
 type eventsCmd struct {
-	Name  string `arg:"" help:"Name of the service."`
+	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Limit int32  `name:"limit" placeholder:"N" default:"100" help:"How many of the newest. Default: ${default}."`
 }
 

@@ -7,7 +7,7 @@ import (
 )
 
 type abortCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 	waitFlags
 }
 
@@ -20,7 +20,7 @@ func (cmd *abortCmd) Run(c *call, cl *client) error {
 }
 
 type pauseCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 	waitFlags
 }
 
@@ -33,7 +33,7 @@ func (cmd *pauseCmd) Run(c *call, cl *client) error {
 }
 
 type resumeCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 	waitFlags
 }
 

@@ -16,7 +16,7 @@ type hostsCmd struct {
 }
 
 type hostsRetireCmd struct {
-	Name string `arg:"" help:"Name of the host."`
+	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
 
 func (cmd *hostsRetireCmd) Run(c *call, cl *client) error {
@@ -27,7 +27,7 @@ func (cmd *hostsRetireCmd) Run(c *call, cl *client) error {
 }
 
 type hostsDrainCmd struct {
-	Name string `arg:"" help:"Name of the host."`
+	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
 
 func (cmd *hostsDrainCmd) Run(c *call, cl *client) error {
@@ -37,14 +37,14 @@ func (cmd *hostsDrainCmd) Run(c *call, cl *client) error {
 	}
 	plainFields(resp.Msg)
 	if !c.out.table() {
-		return c.out.value(map[string]string{"host": cmd.Name, "state": "draining", "detail": resp.Msg.GetDetail()})
+		return c.out.value(map[string]string{"host": cmd.Name, "state": "draining", "reason": resp.Msg.GetDetail().GetReason(), "detail": resp.Msg.GetDetail().GetMessage()})
 	}
-	c.out.line("host %s: %s", cmd.Name, resp.Msg.GetDetail())
+	c.out.line("host %s: %s", cmd.Name, resp.Msg.GetDetail().GetMessage())
 	return nil
 }
 
 type hostsUndrainCmd struct {
-	Name string `arg:"" help:"Name of the host."`
+	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
 
 func (cmd *hostsUndrainCmd) Run(c *call, cl *client) error {
@@ -72,15 +72,15 @@ func (cmd *hostsListCmd) Run(c *call, cl *client) error {
 		}
 		c.out.rows("HOST ZONE CONNECTED SILENT INSTANCES STATE FREE", rows)
 		for _, h := range m.GetHosts() {
-			if h.GetDetail() != "" {
-				c.out.line("%s: %s", h.GetName(), h.GetDetail())
+			if h.GetDetail().GetMessage() != "" {
+				c.out.line("%s: %s", h.GetName(), h.GetDetail().GetMessage())
 			}
 			if h.GetRefuses() != "" {
 				c.out.line("%s takes no more instances: %s", h.GetName(), h.GetRefuses())
 			}
 		}
 		for _, n := range m.GetNotes() {
-			c.out.line("%s", n)
+			c.out.line("%s", n.GetMessage())
 		}
 	})
 }

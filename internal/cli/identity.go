@@ -20,7 +20,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 type identityCmd struct {
@@ -112,7 +111,7 @@ func (c *call) isRevoked(f *credential.Folder) (revoked *bool, said string) {
 		_, err = client.ListIdentities(ctx, connect.NewRequest(&fairleadv1.ListIdentitiesRequest{}))
 		transport.CloseIdleConnections()
 		err = remote(err)
-		switch is := err != nil && strings.Contains(err.Error(), identity.ErrRefused.Error()); {
+		switch is := errcode.HasReason(err, errcode.ReasonRevoked); {
 		case is, err == nil, errors.Is(err, errcode.Forbidden):
 			return &is, address
 		}

@@ -14,8 +14,8 @@ func (cmd *infoCmd) Run(c *call, cl *client) error {
 		c.out.line("store        %s, incarnation %s", m.GetStore(), m.GetIncarnation())
 		c.out.line("guarantee    %s", m.GetGuarantee())
 		c.out.line("gateway      %s", orDash(m.GetGatewayUrl()))
-		for _, a := range m.GetAlarms() {
-			c.out.line("%s        %s", c.out.paint(red, "alarm"), a)
+		for _, a := range m.GetAlerts() {
+			c.out.line("%s        %s", c.out.paint(red, "alert"), alertText(a))
 		}
 	})
 }

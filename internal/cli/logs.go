@@ -14,7 +14,7 @@ import (
 )
 
 type logsCmd struct {
-	Name     string        `arg:"" help:"Name of the service."`
+	Name     string        `arg:"" noun:"service" help:"Name of the service."`
 	Follow   bool          `short:"f" name:"follow" help:"Go on with what is written. Where the API goes away, wait for it to come back."`
 	Instance string        `name:"instance" placeholder:"ID" help:"Of one instance only."`
 	Revision string        `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`

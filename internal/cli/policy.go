@@ -20,7 +20,7 @@ type policyCmd struct {
 }
 
 type policyGetCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *policyGetCmd) Run(c *call, cl *client) error {
@@ -36,7 +36,7 @@ func (cmd *policyGetCmd) Run(c *call, cl *client) error {
 }
 
 type policySetCmd struct {
-	Name  string `arg:"" help:"Name of the service."`
+	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	File  string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"File of the policy, or - for standard input. What it leaves out is as in the default."`
 	Force bool   `name:"force" help:"Take a policy that is dangerous."`
 }

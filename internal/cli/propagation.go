@@ -12,7 +12,7 @@ import (
 )
 
 type subscribersCmd struct {
-	Name     string `arg:"" help:"Name of the service."`
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
 	Versions bool   `name:"versions" help:"Count who holds each version, and name nobody."`
 	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"How many are named, those that are behind first. Default: ${default}."`
 }
@@ -89,7 +89,7 @@ func behind(d *durationpb.Duration, holds bool) string {
 }
 
 type propagationCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 // Run shows it, and exits with 1 where a promise is not kept.

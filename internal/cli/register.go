@@ -18,7 +18,7 @@ import (
 )
 
 type registerCmd struct {
-	Name     string `arg:"" help:"Name of the service."`
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
 	Address  string `name:"address" required:"" placeholder:"HOST:PORT" help:"Where callers reach the instance. It must show that it is yours."`
 	Zone     string `name:"zone" placeholder:"ZONE" help:"Zone it stands in."`
 	Revision string `name:"revision" placeholder:"NAME" help:"Revision that it runs, as you name it."`

@@ -13,7 +13,7 @@ import (
 )
 
 type resolveCmd struct {
-	Name  string        `arg:"" help:"Name of the service."`
+	Name  string        `arg:"" noun:"service" help:"Name of the service."`
 	Agent string        `name:"agent" placeholder:"SOCKET" help:"Ask the agent at this socket what it holds, instead of control what is published."`
 	Wait  time.Duration `name:"wait" placeholder:"D" help:"Of an agent that holds no view yet: how long to wait for one, at most 1s."`
 }

@@ -7,7 +7,7 @@ import (
 )
 
 type retryCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 	waitFlags
 }
 

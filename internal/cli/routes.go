@@ -9,7 +9,7 @@ import (
 )
 
 type routesCmd struct {
-	Name  string `arg:"" help:"Name of the service."`
+	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Limit int32  `name:"limit" placeholder:"N" default:"100" help:"How many callers are named, those that are behind first. Default: ${default}."`
 }
 
@@ -47,6 +47,6 @@ func (p *printer) tellRouters(m *fairleadv1.ListRoutersResponse) {
 		p.line("%s", p.paint(red, "who subscribes there is not known, because it did not answer: "+strings.Join(m.GetUnheard(), ", ")))
 	}
 	for _, w := range m.GetStops() {
-		p.line("waits: %s", w)
+		p.line("waits: %s", w.GetMessage())
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 type flapsCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *flapsCmd) Run(c *call, cl *client) error {

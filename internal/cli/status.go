@@ -12,7 +12,7 @@ import (
 )
 
 type statusCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *statusCmd) Run(c *call, cl *client) error {
@@ -33,8 +33,8 @@ func (p *printer) status(s *fairleadv1.GetStatusResponse) {
 		p.line("%s         it goes on by: fairlead rollout resume %s", p.paint(red, "paused"), s.GetService())
 	}
 	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
-	if s.GetPinned() != "" {
-		p.line("pinned         %s; a new revision gets 0%% until: fairlead traffic %s LATEST=100", s.GetPinned(), s.GetService())
+	if s.GetPinned() {
+		p.line("pinned         New revisions get no traffic. To unpin: fairlead traffic %s LATEST=100", s.GetService())
 	}
 	if s.GetWarm() != "" {
 		p.line("warm           %s, until %s: going back to it is one write", s.GetWarm(), clock(s.GetWarmUntil()))
@@ -57,16 +57,13 @@ func (p *printer) status(s *fairleadv1.GetStatusResponse) {
 		p.line("               %s", service.FailedReleaseHint(s.GetService()))
 	}
 	for _, w := range s.GetStops() {
-		p.line("waits          %s", w)
-	}
-	if s.GetNeedsOperator() != "" {
-		p.line("%s %s", p.paint(red, "needs operator"), s.GetNeedsOperator())
+		p.line("waits          %s", w.GetMessage())
 	}
 	for _, n := range s.GetNotes() {
-		p.line("note           %s", n)
+		p.line("note           %s", n.GetMessage())
 	}
-	for _, a := range s.GetAlarms() {
-		p.line("%s          %s", p.paint(red, "alarm"), a)
+	for _, a := range s.GetAlerts() {
+		p.line("%s          %s", p.paint(red, "alert"), alertText(a))
 	}
 	p.line("")
 	p.revisions(s.GetRevisions())
@@ -184,7 +181,7 @@ func (p *printer) instances(all []*fairleadv1.InstanceStatus) {
 	var rows [][]string
 	for _, i := range all {
 		detail := i.GetDetail()
-		if i.GetExitStatus() != "" && !strings.Contains(detail, i.GetExitStatus()) {
+		if i.GetExitStatus() != "" {
 			detail = strings.TrimPrefix(detail+"; "+i.GetExitStatus(), "; ")
 		}
 		rows = append(rows, []string{
@@ -196,7 +193,7 @@ func (p *printer) instances(all []*fairleadv1.InstanceStatus) {
 }
 
 type revisionsCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *revisionsCmd) Run(c *call, cl *client) error {
@@ -204,4 +201,12 @@ func (cmd *revisionsCmd) Run(c *call, cl *client) error {
 	return show(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
 		c.out.revisions(m.GetRevisions())
 	})
+}
+
+func alertText(a *fairleadv1.Condition) string {
+	text := a.GetReason() + ": " + a.GetMessage()
+	if a.GetSince() != nil {
+		text += " (since " + clock(a.GetSince()) + ")"
+	}
+	return text
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
@@ -72,7 +73,7 @@ func TestADrillIsNotBegunAtATerminalWhereNobodySaysYes(t *testing.T) {
 	if code != ExitRefused || !strings.Contains(text, "Begin? Type yes: ") || !strings.Contains(text, "the drill was not begun") {
 		t.Errorf("exit code %d: %s", code, text)
 	}
-	if !strings.Contains(text, "gateway/g1 holds no view") {
+	if !strings.Contains(text, "NoView") {
 		t.Errorf("who would not survive is not said before: %s", text)
 	}
 	if drills.begun {
@@ -86,8 +87,8 @@ type drillsAtHand struct {
 	begun bool
 }
 
-func (*drillsAtHand) Prepare(time.Duration) (int, []string, error) {
-	return 3, []string{"gateway/g1 holds no view"}, nil
+func (*drillsAtHand) Prepare(time.Duration) (int, alert.List, error) {
+	return 3, alert.List{{Reason: "NoView"}}, nil
 }
 
 func (d *drillsAtHand) Start(context.Context, time.Duration) error {

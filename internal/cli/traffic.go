@@ -11,7 +11,7 @@ import (
 )
 
 type trafficCmd struct {
-	Name   string   `arg:"" help:"Name of the service."`
+	Name   string   `arg:"" noun:"service" help:"Name of the service."`
 	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Share of a revision; LATEST is whichever is the latest. Shares add up to 100; without any they stay as they are."`
 	Tag    []string `name:"tag" sep:"none" placeholder:"T=REV" help:"Make TAG---NAME lead to the revision alone; T- removes the tag. May be repeated."`
 	waitFlags
@@ -59,7 +59,7 @@ func shareOf(s string) (*fairleadv1.TrafficTarget, error) {
 }
 
 type rollbackCmd struct {
-	Name   string `arg:"" help:"Name of the service."`
+	Name   string `arg:"" noun:"service" help:"Name of the service."`
 	To     string `name:"to" placeholder:"REV" help:"Revision to go back to. Default: the one that served before."`
 	DryRun bool   `name:"dry-run" help:"Say which revision it would be, and why; change nothing."`
 	waitFlags

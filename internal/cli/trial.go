@@ -12,7 +12,7 @@ import (
 )
 
 type contractTestCmd struct {
-	Name  string        `arg:"" help:"Name of the service."`
+	Name  string        `arg:"" noun:"service" help:"Name of the service."`
 	File  string        `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"File of the contract, or - for standard input. What it leaves out is as in the default."`
 	Since time.Duration `name:"since" default:"6h" placeholder:"DURATION" help:"How long ago the window of evidence begins, at most 168h. Default: ${default}."`
 

@@ -15,7 +15,7 @@ import (
 )
 
 type instancesCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *instancesCmd) Run(c *call, cl *client) error {
@@ -108,7 +108,7 @@ func heldBy(all []*fairleadv1.ViewHolder) string {
 }
 
 type historyCmd struct {
-	Name     string `arg:"" help:"Name of the service."`
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
 	Instance string `name:"instance" placeholder:"ID" help:"Of this instance only."`
 	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"How many of the newest. Default: ${default}."`
 }
@@ -140,7 +140,7 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 
 func policyRow(p *fairleadv1.PolicyChange) []string {
 	author := cmp.Or(p.GetBy(), "somebody")
-	return []string{clock(p.GetAt()), "-", "-", "-", p.GetWhat(), "set by " + author + ": " + strings.Join(p.GetChanges(), ", ")}
+	return []string{clock(p.GetAt()), "-", "-", "-", p.GetWhat(), "set by " + author + ": " + strings.Join(fieldChanges(p), ", ")}
 }
 
 type contractCmd struct {
@@ -150,7 +150,7 @@ type contractCmd struct {
 }
 
 type contractGetCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
 func (cmd *contractGetCmd) Run(c *call, cl *client) error {
@@ -180,7 +180,7 @@ func (p *printer) file(m proto.Message, declared bool) error {
 }
 
 type contractSetCmd struct {
-	Name string `arg:"" help:"Name of the service."`
+	Name string `arg:"" noun:"service" help:"Name of the service."`
 	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"File of the contract, or - for standard input. What it leaves out is as in the default."`
 }
 
@@ -219,4 +219,11 @@ func requestStatsText(s *fairleadv1.RequestStats) string {
 	const precision = 100 * time.Microsecond
 	return fmt.Sprintf("%s; latency p50 %s, p99 %s",
 		text, s.GetP50().AsDuration().Round(precision), s.GetP99().AsDuration().Round(precision))
+}
+
+func fieldChanges(p *fairleadv1.PolicyChange) (out []string) {
+	for _, f := range p.GetChanges() {
+		out = append(out, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
+	}
+	return out
 }

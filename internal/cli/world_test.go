@@ -37,6 +37,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -317,7 +318,8 @@ func (p *plane) Probers() (all []scheduler.ProberState, unlooked int, observing 
 func (p *plane) AssessHosts(*service.World)                                  {}
 func (p *plane) Leading() bool                                               { return true }
 func (p *plane) Epoch() view.Epoch                                           { return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1} }
-func (p *plane) Alarms(string) []string                                      { return nil }
+func (p *plane) Alerts() []alert.Alert                                       { return nil }
+func (p *plane) ServiceAlerts(string) []alert.Alert                          { return nil }
 func (p *plane) Stops(string) []service.StopWait                             { return nil }
 func (p *plane) RetryAt(string) time.Time                                    { return time.Time{} }
 func (p *plane) RetireGateway(context.Context, string, ...store.Write) error { return nil }

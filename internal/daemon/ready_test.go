@@ -41,7 +41,7 @@ func TestThatTheFilesOfTheStoreWereReplacedUnderControlIsAnAlarm(t *testing.T) {
 	data := folder(t)
 	r := run(t, up(nil), data)
 	r.waitFor(upLine)
-	if _, out, errs := fairlead(t, data, "cluster", "info"); strings.Contains(out, "alarm") {
+	if _, out, errs := fairlead(t, data, "cluster", "info"); strings.Contains(out, "StoreUnhealthy") {
 		t.Fatalf("an alarm before:\n%s%s", out, errs)
 	}
 	file := filepath.Join(data, dirControl, "store.db")
@@ -52,7 +52,7 @@ func TestThatTheFilesOfTheStoreWereReplacedUnderControlIsAnAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, out, errs := fairlead(t, data, "cluster", "info")
-	saysAll(t, out+errs, "alarm", "another file than this process has open", "start it again")
+	saysAll(t, out+errs, "StoreUnhealthy", "another file than this process has open", "start it again")
 }
 
 func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {

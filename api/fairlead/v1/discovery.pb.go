@@ -23,6 +23,71 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// SyncState compares a gateway's routes or a client's view with the published version.
+type SyncState int32
+
+const (
+	SyncState_SYNC_STATE_UNSPECIFIED  SyncState = 0
+	SyncState_SYNC_STATE_CURRENT      SyncState = 1
+	SyncState_SYNC_STATE_BEHIND       SyncState = 2
+	SyncState_SYNC_STATE_DISCONNECTED SyncState = 3
+	// It rejected the published version.
+	SyncState_SYNC_STATE_REJECTED SyncState = 4
+	// The service's policy denies it access.
+	SyncState_SYNC_STATE_DENIED SyncState = 5
+	// Its routes differ from those published under the same version.
+	SyncState_SYNC_STATE_DRIFTED SyncState = 6
+)
+
+// Enum value maps for SyncState.
+var (
+	SyncState_name = map[int32]string{
+		0: "SYNC_STATE_UNSPECIFIED",
+		1: "SYNC_STATE_CURRENT",
+		2: "SYNC_STATE_BEHIND",
+		3: "SYNC_STATE_DISCONNECTED",
+		4: "SYNC_STATE_REJECTED",
+		5: "SYNC_STATE_DENIED",
+		6: "SYNC_STATE_DRIFTED",
+	}
+	SyncState_value = map[string]int32{
+		"SYNC_STATE_UNSPECIFIED":  0,
+		"SYNC_STATE_CURRENT":      1,
+		"SYNC_STATE_BEHIND":       2,
+		"SYNC_STATE_DISCONNECTED": 3,
+		"SYNC_STATE_REJECTED":     4,
+		"SYNC_STATE_DENIED":       5,
+		"SYNC_STATE_DRIFTED":      6,
+	}
+)
+
+func (x SyncState) Enum() *SyncState {
+	p := new(SyncState)
+	*p = x
+	return p
+}
+
+func (x SyncState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SyncState) Descriptor() protoreflect.EnumDescriptor {
+	return file_fairlead_v1_discovery_proto_enumTypes[0].Descriptor()
+}
+
+func (SyncState) Type() protoreflect.EnumType {
+	return &file_fairlead_v1_discovery_proto_enumTypes[0]
+}
+
+func (x SyncState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SyncState.Descriptor instead.
+func (SyncState) EnumDescriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{0}
+}
+
 type ListInstancesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -551,9 +616,11 @@ type ExplainInstanceResponse struct {
 	// Guards of the service that have tripped.
 	Guards []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
 	// Absent if no requests were reported recently.
-	RequestStats  *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequestStats *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
+	// The data behind why and evidence, which are for display only.
+	EvidenceSummary *EvidenceSummary `protobuf:"bytes,10,opt,name=evidence_summary,json=evidenceSummary,proto3" json:"evidence_summary,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ExplainInstanceResponse) Reset() {
@@ -645,6 +712,13 @@ func (x *ExplainInstanceResponse) GetGuards() []*GuardState {
 func (x *ExplainInstanceResponse) GetRequestStats() *RequestStats {
 	if x != nil {
 		return x.RequestStats
+	}
+	return nil
+}
+
+func (x *ExplainInstanceResponse) GetEvidenceSummary() *EvidenceSummary {
+	if x != nil {
+		return x.EvidenceSummary
 	}
 	return nil
 }
@@ -864,7 +938,7 @@ type PolicyChange struct {
 	// What was changed: contract.
 	What string `protobuf:"bytes,3,opt,name=what,proto3" json:"what,omitempty"`
 	// Changes, field by field.
-	Changes       []string `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
+	Changes       []*FieldChange `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -920,7 +994,7 @@ func (x *PolicyChange) GetWhat() string {
 	return ""
 }
 
-func (x *PolicyChange) GetChanges() []string {
+func (x *PolicyChange) GetChanges() []*FieldChange {
 	if x != nil {
 		return x.Changes
 	}
@@ -1893,7 +1967,7 @@ type PrepareDrillResponse struct {
 	Parties int32 `protobuf:"varint,2,opt,name=parties,proto3" json:"parties,omitempty"`
 	// Doubts name who would not route as they should without control, and why:
 	// callers that hold no view, gateways that are behind.
-	Doubts        []string `protobuf:"bytes,3,rep,name=doubts,proto3" json:"doubts,omitempty"`
+	Doubts        []*Condition `protobuf:"bytes,3,rep,name=doubts,proto3" json:"doubts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1942,7 +2016,7 @@ func (x *PrepareDrillResponse) GetParties() int32 {
 	return 0
 }
 
-func (x *PrepareDrillResponse) GetDoubts() []string {
+func (x *PrepareDrillResponse) GetDoubts() []*Condition {
 	if x != nil {
 		return x.Doubts
 	}
@@ -2208,7 +2282,7 @@ type Drill struct {
 	// Verdict once it is over.
 	Verdict *DrillVerdict `protobuf:"bytes,10,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	// Doubts as PrepareDrill named them, when it began.
-	Doubts []string `protobuf:"bytes,11,rep,name=doubts,proto3" json:"doubts,omitempty"`
+	Doubts []*Condition `protobuf:"bytes,11,rep,name=doubts,proto3" json:"doubts,omitempty"`
 	// Routers are those of the table of who may route by what, gateways and callers
 	// by name, who were in it when the drill began: how they stand now, once control
 	// answers again; 1,000 at most, those against whom something speaks first.
@@ -2317,7 +2391,7 @@ func (x *Drill) GetVerdict() *DrillVerdict {
 	return nil
 }
 
-func (x *Drill) GetDoubts() []string {
+func (x *Drill) GetDoubts() []*Condition {
 	if x != nil {
 		return x.Doubts
 	}
@@ -2347,7 +2421,7 @@ type DrillRouter struct {
 	// Silent is how long nothing was heard of it.
 	Silent *durationpb.Duration `protobuf:"bytes,8,opt,name=silent,proto3" json:"silent,omitempty"`
 	// Against are the reasons why it does not stand as before.
-	Against       []string `protobuf:"bytes,9,rep,name=against,proto3" json:"against,omitempty"`
+	Against       []*Condition `protobuf:"bytes,9,rep,name=against,proto3" json:"against,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2438,7 +2512,7 @@ func (x *DrillRouter) GetSilent() *durationpb.Duration {
 	return nil
 }
 
-func (x *DrillRouter) GetAgainst() []string {
+func (x *DrillRouter) GetAgainst() []*Condition {
 	if x != nil {
 		return x.Against
 	}
@@ -2572,11 +2646,11 @@ type DrillVerdict struct {
 	// stands in the table of who may route by what as before, or better.
 	Held bool `protobuf:"varint,1,opt,name=held,proto3" json:"held,omitempty"`
 	// Against are the reasons where it was not.
-	Against    []string `protobuf:"bytes,2,rep,name=against,proto3" json:"against,omitempty"`
-	Notes      []string `protobuf:"bytes,3,rep,name=notes,proto3" json:"notes,omitempty"`
-	Calls      uint64   `protobuf:"varint,4,opt,name=calls,proto3" json:"calls,omitempty"`
-	Failed     uint64   `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
-	Unroutable uint64   `protobuf:"varint,6,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
+	Against    []*Condition `protobuf:"bytes,2,rep,name=against,proto3" json:"against,omitempty"`
+	Notes      []*Condition `protobuf:"bytes,3,rep,name=notes,proto3" json:"notes,omitempty"`
+	Calls      uint64       `protobuf:"varint,4,opt,name=calls,proto3" json:"calls,omitempty"`
+	Failed     uint64       `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
+	Unroutable uint64       `protobuf:"varint,6,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
 	// Oldest is the longest that somebody routed by what it held.
 	Oldest *durationpb.Duration `protobuf:"bytes,7,opt,name=oldest,proto3" json:"oldest,omitempty"`
 	// Returned is how long it took until everybody was back.
@@ -2626,14 +2700,14 @@ func (x *DrillVerdict) GetHeld() bool {
 	return false
 }
 
-func (x *DrillVerdict) GetAgainst() []string {
+func (x *DrillVerdict) GetAgainst() []*Condition {
 	if x != nil {
 		return x.Against
 	}
 	return nil
 }
 
-func (x *DrillVerdict) GetNotes() []string {
+func (x *DrillVerdict) GetNotes() []*Condition {
 	if x != nil {
 		return x.Notes
 	}
@@ -2939,6 +3013,7 @@ type SubscriberRow struct {
 	// Refused is for how long the service's policy has refused it: it is given no
 	// view, and may still pick by the one that it holds. Absent: it does not.
 	Refused       *durationpb.Duration `protobuf:"bytes,15,opt,name=refused,proto3" json:"refused,omitempty"`
+	State         SyncState            `protobuf:"varint,16,opt,name=state,proto3,enum=fairlead.v1.SyncState" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3071,6 +3146,13 @@ func (x *SubscriberRow) GetRefused() *durationpb.Duration {
 	return nil
 }
 
+func (x *SubscriberRow) GetState() SyncState {
+	if x != nil {
+		return x.State
+	}
+	return SyncState_SYNC_STATE_UNSPECIFIED
+}
+
 type ListRoutersRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -3140,9 +3222,8 @@ type ListRoutersResponse struct {
 	Callers int32 `protobuf:"varint,6,opt,name=callers,proto3" json:"callers,omitempty"`
 	More    int32 `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
 	// Unheard are relays that did not say who their subscribers are.
-	Unheard []string `protobuf:"bytes,8,rep,name=unheard,proto3" json:"unheard,omitempty"`
-	// Stops by plan that wait for callers, in words.
-	Stops         []string `protobuf:"bytes,9,rep,name=stops,proto3" json:"stops,omitempty"`
+	Unheard       []string       `protobuf:"bytes,8,rep,name=unheard,proto3" json:"unheard,omitempty"`
+	Stops         []*PendingStop `protobuf:"bytes,9,rep,name=stops,proto3" json:"stops,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3233,7 +3314,7 @@ func (x *ListRoutersResponse) GetUnheard() []string {
 	return nil
 }
 
-func (x *ListRoutersResponse) GetStops() []string {
+func (x *ListRoutersResponse) GetStops() []*PendingStop {
 	if x != nil {
 		return x.Stops
 	}
@@ -3262,7 +3343,8 @@ type Router struct {
 	MayRoute []string `protobuf:"bytes,10,rep,name=may_route,json=mayRoute,proto3" json:"may_route,omitempty"`
 	// Until says until when it counts as one who may route otherwise than is in
 	// force; empty: it does not.
-	Until         string `protobuf:"bytes,11,opt,name=until,proto3" json:"until,omitempty"`
+	Until         string    `protobuf:"bytes,11,opt,name=until,proto3" json:"until,omitempty"`
+	State         SyncState `protobuf:"varint,12,opt,name=state,proto3,enum=fairlead.v1.SyncState" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3372,6 +3454,13 @@ func (x *Router) GetUntil() string {
 		return x.Until
 	}
 	return ""
+}
+
+func (x *Router) GetState() SyncState {
+	if x != nil {
+		return x.State
+	}
+	return SyncState_SYNC_STATE_UNSPECIFIED
 }
 
 type GetPropagationRequest struct {
@@ -5389,6 +5478,185 @@ func (x *DecideGuardResponse) GetDecided() []*GuardState {
 	return nil
 }
 
+// FieldChange is a changed setting, with JSON values, or a guard decision. Empty means unset.
+type FieldChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Field         string                 `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
+	Old           string                 `protobuf:"bytes,2,opt,name=old,proto3" json:"old,omitempty"`
+	New           string                 `protobuf:"bytes,3,opt,name=new,proto3" json:"new,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldChange) Reset() {
+	*x = FieldChange{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldChange) ProtoMessage() {}
+
+func (x *FieldChange) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
+func (*FieldChange) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *FieldChange) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *FieldChange) GetOld() string {
+	if x != nil {
+		return x.Old
+	}
+	return ""
+}
+
+func (x *FieldChange) GetNew() string {
+	if x != nil {
+		return x.New
+	}
+	return ""
+}
+
+// EvidenceSummary holds the numbers behind a verdict. A class with no samples has no age.
+type EvidenceSummary struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	ProbeAge          *durationpb.Duration   `protobuf:"bytes,1,opt,name=probe_age,json=probeAge,proto3" json:"probe_age,omitempty"`
+	ProbeFailureRatio float64                `protobuf:"fixed64,2,opt,name=probe_failure_ratio,json=probeFailureRatio,proto3" json:"probe_failure_ratio,omitempty"`
+	SelfReportAge     *durationpb.Duration   `protobuf:"bytes,3,opt,name=self_report_age,json=selfReportAge,proto3" json:"self_report_age,omitempty"`
+	SelfReady         bool                   `protobuf:"varint,4,opt,name=self_ready,json=selfReady,proto3" json:"self_ready,omitempty"`
+	OutcomeAge        *durationpb.Duration   `protobuf:"bytes,5,opt,name=outcome_age,json=outcomeAge,proto3" json:"outcome_age,omitempty"`
+	Requests          uint64                 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
+	ErrorRatio        float64                `protobuf:"fixed64,7,opt,name=error_ratio,json=errorRatio,proto3" json:"error_ratio,omitempty"`
+	// The error ratio of the other instances.
+	PeerErrorRatio   float64 `protobuf:"fixed64,8,opt,name=peer_error_ratio,json=peerErrorRatio,proto3" json:"peer_error_ratio,omitempty"`
+	Reporters        int32   `protobuf:"varint,9,opt,name=reporters,proto3" json:"reporters,omitempty"`
+	FailingReporters int32   `protobuf:"varint,10,opt,name=failing_reporters,json=failingReporters,proto3" json:"failing_reporters,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *EvidenceSummary) Reset() {
+	*x = EvidenceSummary{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EvidenceSummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EvidenceSummary) ProtoMessage() {}
+
+func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
+func (*EvidenceSummary) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
+	if x != nil {
+		return x.ProbeAge
+	}
+	return nil
+}
+
+func (x *EvidenceSummary) GetProbeFailureRatio() float64 {
+	if x != nil {
+		return x.ProbeFailureRatio
+	}
+	return 0
+}
+
+func (x *EvidenceSummary) GetSelfReportAge() *durationpb.Duration {
+	if x != nil {
+		return x.SelfReportAge
+	}
+	return nil
+}
+
+func (x *EvidenceSummary) GetSelfReady() bool {
+	if x != nil {
+		return x.SelfReady
+	}
+	return false
+}
+
+func (x *EvidenceSummary) GetOutcomeAge() *durationpb.Duration {
+	if x != nil {
+		return x.OutcomeAge
+	}
+	return nil
+}
+
+func (x *EvidenceSummary) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *EvidenceSummary) GetErrorRatio() float64 {
+	if x != nil {
+		return x.ErrorRatio
+	}
+	return 0
+}
+
+func (x *EvidenceSummary) GetPeerErrorRatio() float64 {
+	if x != nil {
+		return x.PeerErrorRatio
+	}
+	return 0
+}
+
+func (x *EvidenceSummary) GetReporters() int32 {
+	if x != nil {
+		return x.Reporters
+	}
+	return 0
+}
+
+func (x *EvidenceSummary) GetFailingReporters() int32 {
+	if x != nil {
+		return x.FailingReporters
+	}
+	return 0
+}
+
 var File_fairlead_v1_discovery_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_discovery_proto_rawDesc = "" +
@@ -5438,7 +5706,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
 	"\x16ExplainInstanceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\xf1\x02\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xba\x03\n" +
 	"\x17ExplainInstanceResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\binstance\x18\x02 \x01(\v2\x1d.fairlead.v1.InstanceStandingR\binstance\x12\x10\n" +
@@ -5448,7 +5716,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04view\x18\x06 \x01(\tR\x04view\x12:\n" +
 	"\fview_holders\x18\a \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12/\n" +
 	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x12>\n" +
-	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\"\xcb\x01\n" +
+	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\x12G\n" +
+	"\x10evidence_summary\x18\n" +
+	" \x01(\v2\x1c.fairlead.v1.EvidenceSummaryR\x0fevidenceSummary\"\xcb\x01\n" +
 	"\fRequestStats\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\rR\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\rR\x06errors\x12+\n" +
@@ -5462,12 +5732,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x17ListTransitionsResponse\x129\n" +
 	"\vtransitions\x18\x01 \x03(\v2\x17.fairlead.v1.TransitionR\vtransitions\x125\n" +
 	"\bpolicies\x18\x02 \x03(\v2\x19.fairlead.v1.PolicyChangeR\bpolicies\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\tR\amissing\"x\n" +
+	"\amissing\x18\x03 \x01(\tR\amissing\"\x92\x01\n" +
 	"\fPolicyChange\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12\x12\n" +
-	"\x04what\x18\x03 \x01(\tR\x04what\x12\x18\n" +
-	"\achanges\x18\x04 \x03(\tR\achanges\"\x88\x02\n" +
+	"\x04what\x18\x03 \x01(\tR\x04what\x122\n" +
+	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\x88\x02\n" +
 	"\n" +
 	"Transition\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
@@ -5564,11 +5834,11 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\rsuspect_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fsuspectSince\x12\x10\n" +
 	"\x03why\x18\f \x01(\tR\x03why\"H\n" +
 	"\x13PrepareDrillRequest\x121\n" +
-	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\"{\n" +
+	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\"\x93\x01\n" +
 	"\x14PrepareDrillResponse\x121\n" +
 	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\x12\x18\n" +
-	"\aparties\x18\x02 \x01(\x05R\aparties\x12\x16\n" +
-	"\x06doubts\x18\x03 \x03(\tR\x06doubts\"F\n" +
+	"\aparties\x18\x02 \x01(\x05R\aparties\x12.\n" +
+	"\x06doubts\x18\x03 \x03(\v2\x16.fairlead.v1.ConditionR\x06doubts\"F\n" +
 	"\x11StartDrillRequest\x121\n" +
 	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\">\n" +
 	"\x12StartDrillResponse\x12(\n" +
@@ -5577,7 +5847,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10GetDrillResponse\x12(\n" +
 	"\x05drill\x18\x01 \x01(\v2\x12.fairlead.v1.DrillR\x05drill\"\x11\n" +
 	"\x0fEndDrillRequest\"\x12\n" +
-	"\x10EndDrillResponse\"\xb9\x03\n" +
+	"\x10EndDrillResponse\"\xd1\x03\n" +
 	"\x05Drill\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12*\n" +
@@ -5589,9 +5859,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04back\x18\b \x01(\x05R\x04back\x12-\n" +
 	"\x05named\x18\t \x03(\v2\x17.fairlead.v1.DrillPartyR\x05named\x123\n" +
 	"\averdict\x18\n" +
-	" \x01(\v2\x19.fairlead.v1.DrillVerdictR\averdict\x12\x16\n" +
-	"\x06doubts\x18\v \x03(\tR\x06doubts\x122\n" +
-	"\arouters\x18\f \x03(\v2\x18.fairlead.v1.DrillRouterR\arouters\"\xfe\x01\n" +
+	" \x01(\v2\x19.fairlead.v1.DrillVerdictR\averdict\x12.\n" +
+	"\x06doubts\x18\v \x03(\v2\x16.fairlead.v1.ConditionR\x06doubts\x122\n" +
+	"\arouters\x18\f \x03(\v2\x18.fairlead.v1.DrillRouterR\arouters\"\x96\x02\n" +
 	"\vDrillRouter\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -5600,8 +5870,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bservices\x18\x05 \x01(\x05R\bservices\x12\x18\n" +
 	"\acurrent\x18\x06 \x01(\x05R\acurrent\x12\x16\n" +
 	"\x06serves\x18\a \x01(\tR\x06serves\x121\n" +
-	"\x06silent\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x18\n" +
-	"\aagainst\x18\t \x03(\tR\aagainst\"\xc0\x02\n" +
+	"\x06silent\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06silent\x120\n" +
+	"\aagainst\x18\t \x03(\v2\x16.fairlead.v1.ConditionR\aagainst\"\xc0\x02\n" +
 	"\n" +
 	"DrillParty\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
@@ -5617,11 +5887,11 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"unroutable\x12!\n" +
 	"\fstarted_anew\x18\t \x01(\bR\vstartedAnew\x12\x1c\n" +
 	"\telsewhere\x18\n" +
-	" \x01(\bR\telsewhere\"\xd3\x02\n" +
+	" \x01(\bR\telsewhere\"\x83\x03\n" +
 	"\fDrillVerdict\x12\x12\n" +
-	"\x04held\x18\x01 \x01(\bR\x04held\x12\x18\n" +
-	"\aagainst\x18\x02 \x03(\tR\aagainst\x12\x14\n" +
-	"\x05notes\x18\x03 \x03(\tR\x05notes\x12\x14\n" +
+	"\x04held\x18\x01 \x01(\bR\x04held\x120\n" +
+	"\aagainst\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\aagainst\x12,\n" +
+	"\x05notes\x18\x03 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\x12\x14\n" +
 	"\x05calls\x18\x04 \x01(\x04R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x05 \x01(\x04R\x06failed\x12\x1e\n" +
 	"\n" +
@@ -5647,7 +5917,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vHeldVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x18\n" +
 	"\aholders\x18\x02 \x01(\x05R\aholders\x121\n" +
-	"\x06behind\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"\xb4\x03\n" +
+	"\x06behind\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"\xe2\x03\n" +
 	"\rSubscriberRow\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -5663,10 +5933,11 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06routes\x18\f \x01(\tR\x06routes\x12\x16\n" +
 	"\x06stands\x18\r \x01(\tR\x06stands\x12\x14\n" +
 	"\x05until\x18\x0e \x01(\tR\x05until\x123\n" +
-	"\arefused\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\arefused\"B\n" +
+	"\arefused\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\arefused\x12,\n" +
+	"\x05state\x18\x10 \x01(\x0e2\x16.fairlead.v1.SyncStateR\x05state\"B\n" +
 	"\x12ListRoutersRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
-	"\x04most\x18\x02 \x01(\x05R\x04most\"\xfc\x01\n" +
+	"\x04most\x18\x02 \x01(\x05R\x04most\"\x96\x02\n" +
 	"\x13ListRoutersResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04plan\x18\x02 \x01(\tR\x04plan\x12\x16\n" +
@@ -5675,8 +5946,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\arouters\x18\x05 \x03(\v2\x13.fairlead.v1.RouterR\arouters\x12\x18\n" +
 	"\acallers\x18\x06 \x01(\x05R\acallers\x12\x12\n" +
 	"\x04more\x18\a \x01(\x05R\x04more\x12\x18\n" +
-	"\aunheard\x18\b \x03(\tR\aunheard\x12\x14\n" +
-	"\x05stops\x18\t \x03(\tR\x05stops\"\xa0\x02\n" +
+	"\aunheard\x18\b \x03(\tR\aunheard\x12.\n" +
+	"\x05stops\x18\t \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\"\xce\x02\n" +
 	"\x06Router\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -5689,7 +5960,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06stands\x18\t \x01(\tR\x06stands\x12\x1b\n" +
 	"\tmay_route\x18\n" +
 	" \x03(\tR\bmayRoute\x12\x14\n" +
-	"\x05until\x18\v \x01(\tR\x05until\"1\n" +
+	"\x05until\x18\v \x01(\tR\x05until\x12,\n" +
+	"\x05state\x18\f \x01(\x0e2\x16.fairlead.v1.SyncStateR\x05state\"1\n" +
 	"\x15GetPropagationRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\xcc\x03\n" +
 	"\x16GetPropagationResponse\x12\x18\n" +
@@ -5842,7 +6114,34 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06accept\x18\x04 \x01(\bR\x06accept\"H\n" +
 	"\x13DecideGuardResponse\x121\n" +
-	"\adecided\x18\x01 \x03(\v2\x17.fairlead.v1.GuardStateR\adecided2\xe7\r\n" +
+	"\adecided\x18\x01 \x03(\v2\x17.fairlead.v1.GuardStateR\adecided\"G\n" +
+	"\vFieldChange\x12\x14\n" +
+	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
+	"\x03old\x18\x02 \x01(\tR\x03old\x12\x10\n" +
+	"\x03new\x18\x03 \x01(\tR\x03new\"\xc9\x03\n" +
+	"\x0fEvidenceSummary\x126\n" +
+	"\tprobe_age\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bprobeAge\x12.\n" +
+	"\x13probe_failure_ratio\x18\x02 \x01(\x01R\x11probeFailureRatio\x12A\n" +
+	"\x0fself_report_age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\rselfReportAge\x12\x1d\n" +
+	"\n" +
+	"self_ready\x18\x04 \x01(\bR\tselfReady\x12:\n" +
+	"\voutcome_age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"outcomeAge\x12\x1a\n" +
+	"\brequests\x18\x06 \x01(\x04R\brequests\x12\x1f\n" +
+	"\verror_ratio\x18\a \x01(\x01R\n" +
+	"errorRatio\x12(\n" +
+	"\x10peer_error_ratio\x18\b \x01(\x01R\x0epeerErrorRatio\x12\x1c\n" +
+	"\treporters\x18\t \x01(\x05R\treporters\x12+\n" +
+	"\x11failing_reporters\x18\n" +
+	" \x01(\x05R\x10failingReporters*\xbb\x01\n" +
+	"\tSyncState\x12\x1a\n" +
+	"\x16SYNC_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12SYNC_STATE_CURRENT\x10\x01\x12\x15\n" +
+	"\x11SYNC_STATE_BEHIND\x10\x02\x12\x1b\n" +
+	"\x17SYNC_STATE_DISCONNECTED\x10\x03\x12\x17\n" +
+	"\x13SYNC_STATE_REJECTED\x10\x04\x12\x15\n" +
+	"\x11SYNC_STATE_DENIED\x10\x05\x12\x16\n" +
+	"\x12SYNC_STATE_DRIFTED\x10\x062\xe7\r\n" +
 	"\x13DiscoveryAPIService\x12V\n" +
 	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
 	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12\\\n" +
@@ -5879,223 +6178,242 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_discovery_proto_rawDescData
 }
 
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
-	(*ListInstancesRequest)(nil),    // 0: fairlead.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),   // 1: fairlead.v1.ListInstancesResponse
-	(*GuardState)(nil),              // 2: fairlead.v1.GuardState
-	(*InstanceStanding)(nil),        // 3: fairlead.v1.InstanceStanding
-	(*Confidence)(nil),              // 4: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),  // 5: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil), // 6: fairlead.v1.ExplainInstanceResponse
-	(*RequestStats)(nil),            // 7: fairlead.v1.RequestStats
-	(*ListTransitionsRequest)(nil),  // 8: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil), // 9: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),            // 10: fairlead.v1.PolicyChange
-	(*Transition)(nil),              // 11: fairlead.v1.Transition
-	(*GetContractRequest)(nil),      // 12: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),     // 13: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),      // 14: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),     // 15: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),          // 16: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),             // 17: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),           // 18: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),        // 19: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),      // 20: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),     // 21: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),            // 22: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),     // 23: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),    // 24: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),       // 25: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),      // 26: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),         // 27: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),        // 28: fairlead.v1.GetDrillResponse
-	(*EndDrillRequest)(nil),         // 29: fairlead.v1.EndDrillRequest
-	(*EndDrillResponse)(nil),        // 30: fairlead.v1.EndDrillResponse
-	(*Drill)(nil),                   // 31: fairlead.v1.Drill
-	(*DrillRouter)(nil),             // 32: fairlead.v1.DrillRouter
-	(*DrillParty)(nil),              // 33: fairlead.v1.DrillParty
-	(*DrillVerdict)(nil),            // 34: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),  // 35: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil), // 36: fairlead.v1.ListSubscribersResponse
-	(*HeldVersion)(nil),             // 37: fairlead.v1.HeldVersion
-	(*SubscriberRow)(nil),           // 38: fairlead.v1.SubscriberRow
-	(*ListRoutersRequest)(nil),      // 39: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),     // 40: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                  // 41: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),   // 42: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),  // 43: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),      // 44: fairlead.v1.PropagationLatency
-	(*PropagationPromise)(nil),      // 45: fairlead.v1.PropagationPromise
-	(*ListFlapsRequest)(nil),        // 46: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),       // 47: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),              // 48: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),      // 49: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),     // 50: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),           // 51: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),       // 52: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),     // 53: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),    // 54: fairlead.v1.TestContractResponse
-	(*TestedRemoval)(nil),           // 55: fairlead.v1.TestedRemoval
-	(*TestedTrip)(nil),              // 56: fairlead.v1.TestedTrip
-	(*SetExternalRequest)(nil),      // 57: fairlead.v1.SetExternalRequest
-	(*SetExternalResponse)(nil),     // 58: fairlead.v1.SetExternalResponse
-	(*ListExternalsRequest)(nil),    // 59: fairlead.v1.ListExternalsRequest
-	(*ListExternalsResponse)(nil),   // 60: fairlead.v1.ListExternalsResponse
-	(*External)(nil),                // 61: fairlead.v1.External
-	(*ExternalEndpoint)(nil),        // 62: fairlead.v1.ExternalEndpoint
-	(*GetPolicyRequest)(nil),        // 63: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),       // 64: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),        // 65: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),       // 66: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),           // 67: fairlead.v1.ServicePolicy
-	(*GuardPolicy)(nil),             // 68: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),              // 69: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),      // 70: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),     // 71: fairlead.v1.DecideGuardResponse
-	nil,                             // 72: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),           // 73: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),   // 74: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 75: google.protobuf.Duration
-	(*ViewHolder)(nil),              // 76: fairlead.v1.ViewHolder
+	(SyncState)(0),                  // 0: fairlead.v1.SyncState
+	(*ListInstancesRequest)(nil),    // 1: fairlead.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),   // 2: fairlead.v1.ListInstancesResponse
+	(*GuardState)(nil),              // 3: fairlead.v1.GuardState
+	(*InstanceStanding)(nil),        // 4: fairlead.v1.InstanceStanding
+	(*Confidence)(nil),              // 5: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),  // 6: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil), // 7: fairlead.v1.ExplainInstanceResponse
+	(*RequestStats)(nil),            // 8: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),  // 9: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil), // 10: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),            // 11: fairlead.v1.PolicyChange
+	(*Transition)(nil),              // 12: fairlead.v1.Transition
+	(*GetContractRequest)(nil),      // 13: fairlead.v1.GetContractRequest
+	(*GetContractResponse)(nil),     // 14: fairlead.v1.GetContractResponse
+	(*SetContractRequest)(nil),      // 15: fairlead.v1.SetContractRequest
+	(*SetContractResponse)(nil),     // 16: fairlead.v1.SetContractResponse
+	(*HealthContract)(nil),          // 17: fairlead.v1.HealthContract
+	(*HealthCheck)(nil),             // 18: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),           // 19: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),        // 20: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),      // 21: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),     // 22: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),            // 23: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),     // 24: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),    // 25: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),       // 26: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),      // 27: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),         // 28: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),        // 29: fairlead.v1.GetDrillResponse
+	(*EndDrillRequest)(nil),         // 30: fairlead.v1.EndDrillRequest
+	(*EndDrillResponse)(nil),        // 31: fairlead.v1.EndDrillResponse
+	(*Drill)(nil),                   // 32: fairlead.v1.Drill
+	(*DrillRouter)(nil),             // 33: fairlead.v1.DrillRouter
+	(*DrillParty)(nil),              // 34: fairlead.v1.DrillParty
+	(*DrillVerdict)(nil),            // 35: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),  // 36: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil), // 37: fairlead.v1.ListSubscribersResponse
+	(*HeldVersion)(nil),             // 38: fairlead.v1.HeldVersion
+	(*SubscriberRow)(nil),           // 39: fairlead.v1.SubscriberRow
+	(*ListRoutersRequest)(nil),      // 40: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),     // 41: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                  // 42: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),   // 43: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),  // 44: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),      // 45: fairlead.v1.PropagationLatency
+	(*PropagationPromise)(nil),      // 46: fairlead.v1.PropagationPromise
+	(*ListFlapsRequest)(nil),        // 47: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),       // 48: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),              // 49: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),      // 50: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),     // 51: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),           // 52: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),       // 53: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),     // 54: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),    // 55: fairlead.v1.TestContractResponse
+	(*TestedRemoval)(nil),           // 56: fairlead.v1.TestedRemoval
+	(*TestedTrip)(nil),              // 57: fairlead.v1.TestedTrip
+	(*SetExternalRequest)(nil),      // 58: fairlead.v1.SetExternalRequest
+	(*SetExternalResponse)(nil),     // 59: fairlead.v1.SetExternalResponse
+	(*ListExternalsRequest)(nil),    // 60: fairlead.v1.ListExternalsRequest
+	(*ListExternalsResponse)(nil),   // 61: fairlead.v1.ListExternalsResponse
+	(*External)(nil),                // 62: fairlead.v1.External
+	(*ExternalEndpoint)(nil),        // 63: fairlead.v1.ExternalEndpoint
+	(*GetPolicyRequest)(nil),        // 64: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),       // 65: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),        // 66: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),       // 67: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),           // 68: fairlead.v1.ServicePolicy
+	(*GuardPolicy)(nil),             // 69: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),              // 70: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),      // 71: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),     // 72: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),             // 73: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),         // 74: fairlead.v1.EvidenceSummary
+	nil,                             // 75: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),           // 76: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),   // 77: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 78: google.protobuf.Duration
+	(*ViewHolder)(nil),              // 79: fairlead.v1.ViewHolder
+	(*Condition)(nil),               // 80: fairlead.v1.Condition
+	(*PendingStop)(nil),             // 81: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
-	3,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
-	2,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
-	73,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	74,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
-	74,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
-	4,   // 5: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
-	75,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	3,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
-	76,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
-	2,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
-	7,   // 10: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	75,  // 11: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	75,  // 12: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	75,  // 13: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
-	11,  // 14: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	10,  // 15: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	74,  // 16: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	74,  // 17: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	16,  // 18: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	16,  // 19: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	16,  // 20: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	18,  // 21: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	19,  // 22: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	17,  // 23: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	22,  // 24: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	75,  // 25: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
-	75,  // 26: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
-	74,  // 27: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	75,  // 28: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
-	75,  // 29: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
-	75,  // 30: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
-	31,  // 31: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	31,  // 32: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	74,  // 33: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	75,  // 34: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
-	75,  // 35: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	33,  // 36: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
-	34,  // 37: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	32,  // 38: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	75,  // 39: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
-	75,  // 40: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
-	75,  // 41: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
-	75,  // 42: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
-	75,  // 43: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
-	75,  // 44: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
-	37,  // 45: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
-	38,  // 46: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
-	75,  // 47: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
-	75,  // 48: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
-	75,  // 49: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
-	75,  // 50: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
-	41,  // 51: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	75,  // 52: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
-	44,  // 53: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	45,  // 54: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
-	38,  // 55: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
-	75,  // 56: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
-	75,  // 57: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	75,  // 58: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
-	75,  // 59: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	75,  // 60: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	75,  // 61: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
-	48,  // 62: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	74,  // 63: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	75,  // 64: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
-	11,  // 65: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
-	51,  // 66: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	52,  // 67: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	75,  // 68: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	16,  // 69: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	75,  // 70: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	74,  // 71: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	74,  // 72: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 73: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
-	55,  // 74: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
-	56,  // 75: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
-	74,  // 76: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
-	74,  // 77: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
-	62,  // 78: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	61,  // 79: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
-	61,  // 80: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
-	62,  // 81: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	67,  // 82: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	67,  // 83: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	67,  // 84: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	68,  // 85: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	69,  // 86: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	72,  // 87: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	2,   // 88: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
-	0,   // 89: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	5,   // 90: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	8,   // 91: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	12,  // 92: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	14,  // 93: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	20,  // 94: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	46,  // 95: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	49,  // 96: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	53,  // 97: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	57,  // 98: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
-	59,  // 99: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
-	63,  // 100: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	65,  // 101: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	70,  // 102: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	35,  // 103: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	39,  // 104: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	42,  // 105: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	23,  // 106: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	25,  // 107: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	27,  // 108: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	29,  // 109: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
-	1,   // 110: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	6,   // 111: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	9,   // 112: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	13,  // 113: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	15,  // 114: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	21,  // 115: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	47,  // 116: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	50,  // 117: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	54,  // 118: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	58,  // 119: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
-	60,  // 120: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
-	64,  // 121: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	66,  // 122: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	71,  // 123: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	36,  // 124: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	40,  // 125: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	43,  // 126: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	24,  // 127: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	26,  // 128: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	28,  // 129: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	30,  // 130: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
-	110, // [110:131] is the sub-list for method output_type
-	89,  // [89:110] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	4,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
+	3,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
+	76,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	77,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
+	77,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
+	5,   // 5: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
+	78,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	4,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
+	79,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	3,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
+	8,   // 10: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	74,  // 11: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	78,  // 12: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	78,  // 13: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	78,  // 14: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	12,  // 15: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	11,  // 16: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	77,  // 17: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	73,  // 18: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	77,  // 19: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	17,  // 20: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	17,  // 21: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	17,  // 22: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	19,  // 23: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	20,  // 24: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	18,  // 25: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	23,  // 26: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	78,  // 27: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
+	78,  // 28: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
+	77,  // 29: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	78,  // 30: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
+	78,  // 31: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
+	80,  // 32: fairlead.v1.PrepareDrillResponse.doubts:type_name -> fairlead.v1.Condition
+	78,  // 33: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
+	32,  // 34: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	32,  // 35: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	77,  // 36: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	78,  // 37: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
+	78,  // 38: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	34,  // 39: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
+	35,  // 40: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	80,  // 41: fairlead.v1.Drill.doubts:type_name -> fairlead.v1.Condition
+	33,  // 42: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	78,  // 43: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
+	80,  // 44: fairlead.v1.DrillRouter.against:type_name -> fairlead.v1.Condition
+	78,  // 45: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
+	78,  // 46: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
+	80,  // 47: fairlead.v1.DrillVerdict.against:type_name -> fairlead.v1.Condition
+	80,  // 48: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	78,  // 49: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
+	78,  // 50: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
+	78,  // 51: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
+	38,  // 52: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
+	39,  // 53: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
+	78,  // 54: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
+	78,  // 55: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
+	78,  // 56: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
+	78,  // 57: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
+	0,   // 58: fairlead.v1.SubscriberRow.state:type_name -> fairlead.v1.SyncState
+	42,  // 59: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	81,  // 60: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	78,  // 61: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
+	0,   // 62: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	45,  // 63: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	46,  // 64: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
+	39,  // 65: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
+	78,  // 66: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
+	78,  // 67: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	78,  // 68: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
+	78,  // 69: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	78,  // 70: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	78,  // 71: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
+	49,  // 72: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	77,  // 73: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	78,  // 74: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
+	12,  // 75: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
+	52,  // 76: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	53,  // 77: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	78,  // 78: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	17,  // 79: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	78,  // 80: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	77,  // 81: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	77,  // 82: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	56,  // 83: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
+	56,  // 84: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
+	57,  // 85: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
+	77,  // 86: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
+	77,  // 87: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
+	63,  // 88: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	62,  // 89: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
+	62,  // 90: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
+	63,  // 91: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	68,  // 92: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	68,  // 93: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
+	68,  // 94: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	69,  // 95: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	70,  // 96: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	75,  // 97: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	3,   // 98: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
+	78,  // 99: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	78,  // 100: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	78,  // 101: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	1,   // 102: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	6,   // 103: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	9,   // 104: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	13,  // 105: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	15,  // 106: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	21,  // 107: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	47,  // 108: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	50,  // 109: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	54,  // 110: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	58,  // 111: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
+	60,  // 112: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
+	64,  // 113: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	66,  // 114: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	71,  // 115: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	36,  // 116: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	40,  // 117: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	43,  // 118: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	24,  // 119: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	26,  // 120: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	28,  // 121: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	30,  // 122: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
+	2,   // 123: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	7,   // 124: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	10,  // 125: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	14,  // 126: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	16,  // 127: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	22,  // 128: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	48,  // 129: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	51,  // 130: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	55,  // 131: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	59,  // 132: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
+	61,  // 133: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
+	65,  // 134: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	67,  // 135: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	72,  // 136: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	37,  // 137: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	41,  // 138: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	44,  // 139: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	25,  // 140: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	27,  // 141: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	29,  // 142: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	31,  // 143: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
+	123, // [123:144] is the sub-list for method output_type
+	102, // [102:123] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6112,13 +6430,14 @@ func file_fairlead_v1_discovery_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   73,
+			NumEnums:      1,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_fairlead_v1_discovery_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_discovery_proto_depIdxs,
+		EnumInfos:         file_fairlead_v1_discovery_proto_enumTypes,
 		MessageInfos:      file_fairlead_v1_discovery_proto_msgTypes,
 	}.Build()
 	File_fairlead_v1_discovery_proto = out.File

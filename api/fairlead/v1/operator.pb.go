@@ -82,6 +82,159 @@ func (HealthState) EnumDescriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{0}
 }
 
+// Condition is an alert, a warning or one line of an explanation.
+type Condition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A stable CamelCase code, such as NoHealthyInstances.
+	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The names and numbers in the message. Times are in RFC 3339 format.
+	Details map[string]string `protobuf:"bytes,2,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// When the condition began, if known.
+	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	// For display only. The wording may change.
+	Message       string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Condition) Reset() {
+	*x = Condition{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Condition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Condition) ProtoMessage() {}
+
+func (x *Condition) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Condition.ProtoReflect.Descriptor instead.
+func (*Condition) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *Condition) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Condition) GetDetails() map[string]string {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
+func (x *Condition) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Condition) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+// PendingStop is a planned stop that waits for clients to acknowledge the instances' removal.
+type PendingStop struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Instances []string               `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
+	// The number of clients that have not acknowledged, and some of their names.
+	Clients     int32    `protobuf:"varint,2,opt,name=clients,proto3" json:"clients,omitempty"`
+	ClientNames []string `protobuf:"bytes,3,rep,name=client_names,json=clientNames,proto3" json:"client_names,omitempty"`
+	// When the instances stop regardless.
+	Deadline *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	// For display only.
+	Message       string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingStop) Reset() {
+	*x = PendingStop{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingStop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingStop) ProtoMessage() {}
+
+func (x *PendingStop) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingStop.ProtoReflect.Descriptor instead.
+func (*PendingStop) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PendingStop) GetInstances() []string {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+func (x *PendingStop) GetClients() int32 {
+	if x != nil {
+		return x.Clients
+	}
+	return 0
+}
+
+func (x *PendingStop) GetClientNames() []string {
+	if x != nil {
+		return x.ClientNames
+	}
+	return nil
+}
+
+func (x *PendingStop) GetDeadline() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Deadline
+	}
+	return nil
+}
+
+func (x *PendingStop) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 type DeployRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -106,7 +259,7 @@ type DeployRequest struct {
 
 func (x *DeployRequest) Reset() {
 	*x = DeployRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[0]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -118,7 +271,7 @@ func (x *DeployRequest) String() string {
 func (*DeployRequest) ProtoMessage() {}
 
 func (x *DeployRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[0]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -131,7 +284,7 @@ func (x *DeployRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployRequest.ProtoReflect.Descriptor instead.
 func (*DeployRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{0}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *DeployRequest) GetService() string {
@@ -217,7 +370,7 @@ type DeployResponse struct {
 
 func (x *DeployResponse) Reset() {
 	*x = DeployResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -229,7 +382,7 @@ func (x *DeployResponse) String() string {
 func (*DeployResponse) ProtoMessage() {}
 
 func (x *DeployResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[1]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -242,7 +395,7 @@ func (x *DeployResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployResponse.ProtoReflect.Descriptor instead.
 func (*DeployResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DeployResponse) GetGeneration() int32 {
@@ -289,7 +442,7 @@ type WatchDeploymentRequest struct {
 
 func (x *WatchDeploymentRequest) Reset() {
 	*x = WatchDeploymentRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -301,7 +454,7 @@ func (x *WatchDeploymentRequest) String() string {
 func (*WatchDeploymentRequest) ProtoMessage() {}
 
 func (x *WatchDeploymentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[2]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -314,7 +467,7 @@ func (x *WatchDeploymentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchDeploymentRequest.ProtoReflect.Descriptor instead.
 func (*WatchDeploymentRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *WatchDeploymentRequest) GetService() string {
@@ -350,7 +503,7 @@ type WatchDeploymentResponse struct {
 
 func (x *WatchDeploymentResponse) Reset() {
 	*x = WatchDeploymentResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -362,7 +515,7 @@ func (x *WatchDeploymentResponse) String() string {
 func (*WatchDeploymentResponse) ProtoMessage() {}
 
 func (x *WatchDeploymentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[3]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -375,7 +528,7 @@ func (x *WatchDeploymentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchDeploymentResponse.ProtoReflect.Descriptor instead.
 func (*WatchDeploymentResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *WatchDeploymentResponse) GetSteps() []*StepProgress {
@@ -411,7 +564,7 @@ type StepProgress struct {
 
 func (x *StepProgress) Reset() {
 	*x = StepProgress{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +576,7 @@ func (x *StepProgress) String() string {
 func (*StepProgress) ProtoMessage() {}
 
 func (x *StepProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[4]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +589,7 @@ func (x *StepProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepProgress.ProtoReflect.Descriptor instead.
 func (*StepProgress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *StepProgress) GetStep() string {
@@ -504,14 +657,16 @@ type DeploymentEnd struct {
 	// Hint says what to do.
 	Hint string `protobuf:"bytes,9,opt,name=hint,proto3" json:"hint,omitempty"`
 	// Classifies a failure; see DeploymentStatus.reason_code.
-	ReasonCode    string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	ReasonCode string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	// The data behind serving.
+	Traffic       []*TrafficStatus `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeploymentEnd) Reset() {
 	*x = DeploymentEnd{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -523,7 +678,7 @@ func (x *DeploymentEnd) String() string {
 func (*DeploymentEnd) ProtoMessage() {}
 
 func (x *DeploymentEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[5]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -536,7 +691,7 @@ func (x *DeploymentEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeploymentEnd.ProtoReflect.Descriptor instead.
 func (*DeploymentEnd) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeploymentEnd) GetOutcome() string {
@@ -609,6 +764,13 @@ func (x *DeploymentEnd) GetReasonCode() string {
 	return ""
 }
 
+func (x *DeploymentEnd) GetTraffic() []*TrafficStatus {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
 type GetServiceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -618,7 +780,7 @@ type GetServiceRequest struct {
 
 func (x *GetServiceRequest) Reset() {
 	*x = GetServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -630,7 +792,7 @@ func (x *GetServiceRequest) String() string {
 func (*GetServiceRequest) ProtoMessage() {}
 
 func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[6]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -643,7 +805,7 @@ func (x *GetServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceRequest.ProtoReflect.Descriptor instead.
 func (*GetServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetServiceRequest) GetService() string {
@@ -665,7 +827,7 @@ type GetServiceResponse struct {
 
 func (x *GetServiceResponse) Reset() {
 	*x = GetServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +839,7 @@ func (x *GetServiceResponse) String() string {
 func (*GetServiceResponse) ProtoMessage() {}
 
 func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +852,7 @@ func (x *GetServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServiceResponse.ProtoReflect.Descriptor instead.
 func (*GetServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetServiceResponse) GetService() *Service {
@@ -715,7 +877,7 @@ type ListServicesRequest struct {
 
 func (x *ListServicesRequest) Reset() {
 	*x = ListServicesRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +889,7 @@ func (x *ListServicesRequest) String() string {
 func (*ListServicesRequest) ProtoMessage() {}
 
 func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[8]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +902,7 @@ func (x *ListServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListServicesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{10}
 }
 
 type ListServicesResponse struct {
@@ -752,7 +914,7 @@ type ListServicesResponse struct {
 
 func (x *ListServicesResponse) Reset() {
 	*x = ListServicesResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +926,7 @@ func (x *ListServicesResponse) String() string {
 func (*ListServicesResponse) ProtoMessage() {}
 
 func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[9]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +939,7 @@ func (x *ListServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListServicesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListServicesResponse) GetServices() []*ServiceSummary {
@@ -810,7 +972,7 @@ type ServiceHealth struct {
 
 func (x *ServiceHealth) Reset() {
 	*x = ServiceHealth{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +984,7 @@ func (x *ServiceHealth) String() string {
 func (*ServiceHealth) ProtoMessage() {}
 
 func (x *ServiceHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[10]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +997,7 @@ func (x *ServiceHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceHealth.ProtoReflect.Descriptor instead.
 func (*ServiceHealth) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ServiceHealth) GetState() HealthState {
@@ -914,7 +1076,7 @@ type ServiceSummary struct {
 
 func (x *ServiceSummary) Reset() {
 	*x = ServiceSummary{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -926,7 +1088,7 @@ func (x *ServiceSummary) String() string {
 func (*ServiceSummary) ProtoMessage() {}
 
 func (x *ServiceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[11]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -939,7 +1101,7 @@ func (x *ServiceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSummary.ProtoReflect.Descriptor instead.
 func (*ServiceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ServiceSummary) GetService() string {
@@ -1019,7 +1181,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1193,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[12]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1206,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Service) GetService() string {
@@ -1136,7 +1298,7 @@ type TrafficTarget struct {
 
 func (x *TrafficTarget) Reset() {
 	*x = TrafficTarget{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1148,7 +1310,7 @@ func (x *TrafficTarget) String() string {
 func (*TrafficTarget) ProtoMessage() {}
 
 func (x *TrafficTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[13]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1161,7 +1323,7 @@ func (x *TrafficTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficTarget.ProtoReflect.Descriptor instead.
 func (*TrafficTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TrafficTarget) GetRevision() string {
@@ -1194,7 +1356,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1206,7 +1368,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[14]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1219,7 +1381,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetStatusRequest) GetService() string {
@@ -1244,30 +1406,27 @@ type GetStatusResponse struct {
 	// The release that stays failed until it is retried, replaced or aborted.
 	FailedRelease *DeploymentStatus `protobuf:"bytes,30,opt,name=failed_release,json=failedRelease,proto3" json:"failed_release,omitempty"`
 	Deleting      bool              `protobuf:"varint,10,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	NeedsOperator string            `protobuf:"bytes,11,opt,name=needs_operator,json=needsOperator,proto3" json:"needs_operator,omitempty"`
 	HostNames     []string          `protobuf:"bytes,12,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
-	// Alarms in force for this service or the installation.
-	Alarms []string `protobuf:"bytes,13,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	// The active alerts of the service and the cluster.
+	Alerts []*Condition `protobuf:"bytes,13,rep,name=alerts,proto3" json:"alerts,omitempty"`
 	// Paused says that a person holds what is in progress.
 	Paused bool `protobuf:"varint,14,opt,name=paused,proto3" json:"paused,omitempty"`
 	// Wanted traffic; empty means all to the latest revision.
 	WantedTraffic []*TrafficTarget `protobuf:"bytes,15,rep,name=wanted_traffic,json=wantedTraffic,proto3" json:"wanted_traffic,omitempty"`
-	// Pinned says in words where traffic stays when the latest revision gets none
-	// of it; empty when it gets some.
-	Pinned string `protobuf:"bytes,16,opt,name=pinned,proto3" json:"pinned,omitempty"`
+	// True if wanted_traffic gives new revisions no traffic.
+	Pinned bool `protobuf:"varint,16,opt,name=pinned,proto3" json:"pinned,omitempty"`
 	// Warm is the revision that is kept running so that going back is one write.
 	Warm      string                 `protobuf:"bytes,17,opt,name=warm,proto3" json:"warm,omitempty"`
 	WarmUntil *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=warm_until,json=warmUntil,proto3" json:"warm_until,omitempty"`
 	// Missing are credits of the service's live instances that gateways have which
 	// their hosts do not hear: nobody else can use them.
 	Missing []*MissingCredits `protobuf:"bytes,19,rep,name=missing,proto3" json:"missing,omitempty"`
-	// Notes on where its instances run.
-	Notes []string `protobuf:"bytes,20,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Warnings about instance placement.
+	Notes []*Condition `protobuf:"bytes,20,rep,name=notes,proto3" json:"notes,omitempty"`
 	// View is the version of the view that is published of its instances; empty is none.
-	View        string        `protobuf:"bytes,21,opt,name=view,proto3" json:"view,omitempty"`
-	ViewHolders []*ViewHolder `protobuf:"bytes,22,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
-	// Stops by plan that wait until no caller may pick what is to stop, in words.
-	Stops []string `protobuf:"bytes,23,rep,name=stops,proto3" json:"stops,omitempty"`
+	View        string         `protobuf:"bytes,21,opt,name=view,proto3" json:"view,omitempty"`
+	ViewHolders []*ViewHolder  `protobuf:"bytes,22,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
+	Stops       []*PendingStop `protobuf:"bytes,23,rep,name=stops,proto3" json:"stops,omitempty"`
 	// Refused are how many callers the service's policy refuses that may still pick
 	// by the view that they held before, here and at relays.
 	Refused       int32          `protobuf:"varint,24,opt,name=refused,proto3" json:"refused,omitempty"`
@@ -1278,7 +1437,7 @@ type GetStatusResponse struct {
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1290,7 +1449,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[15]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1303,7 +1462,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetStatusResponse) GetService() string {
@@ -1383,13 +1542,6 @@ func (x *GetStatusResponse) GetDeleting() bool {
 	return false
 }
 
-func (x *GetStatusResponse) GetNeedsOperator() string {
-	if x != nil {
-		return x.NeedsOperator
-	}
-	return ""
-}
-
 func (x *GetStatusResponse) GetHostNames() []string {
 	if x != nil {
 		return x.HostNames
@@ -1397,9 +1549,9 @@ func (x *GetStatusResponse) GetHostNames() []string {
 	return nil
 }
 
-func (x *GetStatusResponse) GetAlarms() []string {
+func (x *GetStatusResponse) GetAlerts() []*Condition {
 	if x != nil {
-		return x.Alarms
+		return x.Alerts
 	}
 	return nil
 }
@@ -1418,11 +1570,11 @@ func (x *GetStatusResponse) GetWantedTraffic() []*TrafficTarget {
 	return nil
 }
 
-func (x *GetStatusResponse) GetPinned() string {
+func (x *GetStatusResponse) GetPinned() bool {
 	if x != nil {
 		return x.Pinned
 	}
-	return ""
+	return false
 }
 
 func (x *GetStatusResponse) GetWarm() string {
@@ -1446,7 +1598,7 @@ func (x *GetStatusResponse) GetMissing() []*MissingCredits {
 	return nil
 }
 
-func (x *GetStatusResponse) GetNotes() []string {
+func (x *GetStatusResponse) GetNotes() []*Condition {
 	if x != nil {
 		return x.Notes
 	}
@@ -1467,7 +1619,7 @@ func (x *GetStatusResponse) GetViewHolders() []*ViewHolder {
 	return nil
 }
 
-func (x *GetStatusResponse) GetStops() []string {
+func (x *GetStatusResponse) GetStops() []*PendingStop {
 	if x != nil {
 		return x.Stops
 	}
@@ -1509,7 +1661,7 @@ type ViewHolder struct {
 
 func (x *ViewHolder) Reset() {
 	*x = ViewHolder{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1521,7 +1673,7 @@ func (x *ViewHolder) String() string {
 func (*ViewHolder) ProtoMessage() {}
 
 func (x *ViewHolder) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[16]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1534,7 +1686,7 @@ func (x *ViewHolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewHolder.ProtoReflect.Descriptor instead.
 func (*ViewHolder) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ViewHolder) GetSubscriber() string {
@@ -1593,7 +1745,7 @@ type MissingCredits struct {
 
 func (x *MissingCredits) Reset() {
 	*x = MissingCredits{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1757,7 @@ func (x *MissingCredits) String() string {
 func (*MissingCredits) ProtoMessage() {}
 
 func (x *MissingCredits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[17]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1770,7 @@ func (x *MissingCredits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingCredits.ProtoReflect.Descriptor instead.
 func (*MissingCredits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MissingCredits) GetGateway() string {
@@ -1660,7 +1812,7 @@ type TrafficStatus struct {
 
 func (x *TrafficStatus) Reset() {
 	*x = TrafficStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1672,7 +1824,7 @@ func (x *TrafficStatus) String() string {
 func (*TrafficStatus) ProtoMessage() {}
 
 func (x *TrafficStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1685,7 +1837,7 @@ func (x *TrafficStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficStatus.ProtoReflect.Descriptor instead.
 func (*TrafficStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TrafficStatus) GetRevision() string {
@@ -1731,7 +1883,7 @@ type RoutesStatus struct {
 
 func (x *RoutesStatus) Reset() {
 	*x = RoutesStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1895,7 @@ func (x *RoutesStatus) String() string {
 func (*RoutesStatus) ProtoMessage() {}
 
 func (x *RoutesStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1908,7 @@ func (x *RoutesStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutesStatus.ProtoReflect.Descriptor instead.
 func (*RoutesStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RoutesStatus) GetVersion() string {
@@ -1833,7 +1985,7 @@ type UnheardGateway struct {
 
 func (x *UnheardGateway) Reset() {
 	*x = UnheardGateway{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +1997,7 @@ func (x *UnheardGateway) String() string {
 func (*UnheardGateway) ProtoMessage() {}
 
 func (x *UnheardGateway) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +2010,7 @@ func (x *UnheardGateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnheardGateway.ProtoReflect.Descriptor instead.
 func (*UnheardGateway) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UnheardGateway) GetName() string {
@@ -1887,7 +2039,7 @@ type RouteTraffic struct {
 
 func (x *RouteTraffic) Reset() {
 	*x = RouteTraffic{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +2051,7 @@ func (x *RouteTraffic) String() string {
 func (*RouteTraffic) ProtoMessage() {}
 
 func (x *RouteTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[21]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +2064,7 @@ func (x *RouteTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTraffic.ProtoReflect.Descriptor instead.
 func (*RouteTraffic) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RouteTraffic) GetRevision() string {
@@ -1957,7 +2109,7 @@ type RevisionStatus struct {
 
 func (x *RevisionStatus) Reset() {
 	*x = RevisionStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2121,7 @@ func (x *RevisionStatus) String() string {
 func (*RevisionStatus) ProtoMessage() {}
 
 func (x *RevisionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2134,7 @@ func (x *RevisionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionStatus.ProtoReflect.Descriptor instead.
 func (*RevisionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RevisionStatus) GetName() string {
@@ -2045,7 +2197,7 @@ type InstanceStatus struct {
 
 func (x *InstanceStatus) Reset() {
 	*x = InstanceStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2057,7 +2209,7 @@ func (x *InstanceStatus) String() string {
 func (*InstanceStatus) ProtoMessage() {}
 
 func (x *InstanceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[23]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2070,7 +2222,7 @@ func (x *InstanceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceStatus.ProtoReflect.Descriptor instead.
 func (*InstanceStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *InstanceStatus) GetId() string {
@@ -2187,7 +2339,7 @@ type DeploymentStatus struct {
 
 func (x *DeploymentStatus) Reset() {
 	*x = DeploymentStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2199,7 +2351,7 @@ func (x *DeploymentStatus) String() string {
 func (*DeploymentStatus) ProtoMessage() {}
 
 func (x *DeploymentStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[24]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2212,7 +2364,7 @@ func (x *DeploymentStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeploymentStatus.ProtoReflect.Descriptor instead.
 func (*DeploymentStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeploymentStatus) GetRevision() string {
@@ -2294,7 +2446,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +2458,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[25]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +2471,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListRevisionsRequest) GetService() string {
@@ -2338,7 +2490,7 @@ type ListRevisionsResponse struct {
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2350,7 +2502,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[26]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2363,7 +2515,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionStatus {
@@ -2383,7 +2535,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +2547,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[27]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +2560,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ScaleServiceRequest) GetService() string {
@@ -2434,7 +2586,7 @@ type ScaleServiceResponse struct {
 
 func (x *ScaleServiceResponse) Reset() {
 	*x = ScaleServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2598,7 @@ func (x *ScaleServiceResponse) String() string {
 func (*ScaleServiceResponse) ProtoMessage() {}
 
 func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[28]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2611,7 @@ func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceResponse.ProtoReflect.Descriptor instead.
 func (*ScaleServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ScaleServiceResponse) GetGeneration() int32 {
@@ -2478,7 +2630,7 @@ type RestartServiceRequest struct {
 
 func (x *RestartServiceRequest) Reset() {
 	*x = RestartServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2642,7 @@ func (x *RestartServiceRequest) String() string {
 func (*RestartServiceRequest) ProtoMessage() {}
 
 func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[29]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2655,7 @@ func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceRequest.ProtoReflect.Descriptor instead.
 func (*RestartServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RestartServiceRequest) GetService() string {
@@ -2522,7 +2674,7 @@ type RestartServiceResponse struct {
 
 func (x *RestartServiceResponse) Reset() {
 	*x = RestartServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2686,7 @@ func (x *RestartServiceResponse) String() string {
 func (*RestartServiceResponse) ProtoMessage() {}
 
 func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2699,7 @@ func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceResponse.ProtoReflect.Descriptor instead.
 func (*RestartServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RestartServiceResponse) GetGeneration() int32 {
@@ -2566,7 +2718,7 @@ type DeleteServiceRequest struct {
 
 func (x *DeleteServiceRequest) Reset() {
 	*x = DeleteServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2730,7 @@ func (x *DeleteServiceRequest) String() string {
 func (*DeleteServiceRequest) ProtoMessage() {}
 
 func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2743,7 @@ func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeleteServiceRequest) GetService() string {
@@ -2610,7 +2762,7 @@ type DeleteServiceResponse struct {
 
 func (x *DeleteServiceResponse) Reset() {
 	*x = DeleteServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2774,7 @@ func (x *DeleteServiceResponse) String() string {
 func (*DeleteServiceResponse) ProtoMessage() {}
 
 func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2787,7 @@ func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteServiceResponse) GetGeneration() int32 {
@@ -2662,7 +2814,7 @@ type SetTrafficRequest struct {
 
 func (x *SetTrafficRequest) Reset() {
 	*x = SetTrafficRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +2826,7 @@ func (x *SetTrafficRequest) String() string {
 func (*SetTrafficRequest) ProtoMessage() {}
 
 func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +2839,7 @@ func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficRequest.ProtoReflect.Descriptor instead.
 func (*SetTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SetTrafficRequest) GetService() string {
@@ -2727,7 +2879,7 @@ type SetTrafficResponse struct {
 
 func (x *SetTrafficResponse) Reset() {
 	*x = SetTrafficResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2891,7 @@ func (x *SetTrafficResponse) String() string {
 func (*SetTrafficResponse) ProtoMessage() {}
 
 func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2904,7 @@ func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficResponse.ProtoReflect.Descriptor instead.
 func (*SetTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SetTrafficResponse) GetGeneration() int32 {
@@ -2780,7 +2932,7 @@ type RollbackServiceRequest struct {
 
 func (x *RollbackServiceRequest) Reset() {
 	*x = RollbackServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +2944,7 @@ func (x *RollbackServiceRequest) String() string {
 func (*RollbackServiceRequest) ProtoMessage() {}
 
 func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +2957,7 @@ func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceRequest.ProtoReflect.Descriptor instead.
 func (*RollbackServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RollbackServiceRequest) GetService() string {
@@ -2851,14 +3003,16 @@ type RollbackServiceResponse struct {
 	// Reason says in words why it is that revision.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Warm says that the revision runs, so that going back is one write.
-	Warm          bool `protobuf:"varint,4,opt,name=warm,proto3" json:"warm,omitempty"`
+	Warm bool `protobuf:"varint,4,opt,name=warm,proto3" json:"warm,omitempty"`
+	// StillServing, ServedBefore, Requested, RequestedFailed or RequestedNeverServed.
+	ReasonCode    string `protobuf:"bytes,5,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RollbackServiceResponse) Reset() {
 	*x = RollbackServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +3024,7 @@ func (x *RollbackServiceResponse) String() string {
 func (*RollbackServiceResponse) ProtoMessage() {}
 
 func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +3037,7 @@ func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceResponse.ProtoReflect.Descriptor instead.
 func (*RollbackServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RollbackServiceResponse) GetGeneration() int32 {
@@ -2914,6 +3068,13 @@ func (x *RollbackServiceResponse) GetWarm() bool {
 	return false
 }
 
+func (x *RollbackServiceResponse) GetReasonCode() string {
+	if x != nil {
+		return x.ReasonCode
+	}
+	return ""
+}
+
 type AbortServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -2925,7 +3086,7 @@ type AbortServiceRequest struct {
 
 func (x *AbortServiceRequest) Reset() {
 	*x = AbortServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3098,7 @@ func (x *AbortServiceRequest) String() string {
 func (*AbortServiceRequest) ProtoMessage() {}
 
 func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3111,7 @@ func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceRequest.ProtoReflect.Descriptor instead.
 func (*AbortServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AbortServiceRequest) GetService() string {
@@ -2976,7 +3137,7 @@ type AbortServiceResponse struct {
 
 func (x *AbortServiceResponse) Reset() {
 	*x = AbortServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2988,7 +3149,7 @@ func (x *AbortServiceResponse) String() string {
 func (*AbortServiceResponse) ProtoMessage() {}
 
 func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3001,7 +3162,7 @@ func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceResponse.ProtoReflect.Descriptor instead.
 func (*AbortServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AbortServiceResponse) GetGeneration() int32 {
@@ -3022,7 +3183,7 @@ type RetryServiceRequest struct {
 
 func (x *RetryServiceRequest) Reset() {
 	*x = RetryServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3034,7 +3195,7 @@ func (x *RetryServiceRequest) String() string {
 func (*RetryServiceRequest) ProtoMessage() {}
 
 func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3047,7 +3208,7 @@ func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceRequest.ProtoReflect.Descriptor instead.
 func (*RetryServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RetryServiceRequest) GetService() string {
@@ -3073,7 +3234,7 @@ type RetryServiceResponse struct {
 
 func (x *RetryServiceResponse) Reset() {
 	*x = RetryServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3246,7 @@ func (x *RetryServiceResponse) String() string {
 func (*RetryServiceResponse) ProtoMessage() {}
 
 func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3259,7 @@ func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceResponse.ProtoReflect.Descriptor instead.
 func (*RetryServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RetryServiceResponse) GetGeneration() int32 {
@@ -3119,7 +3280,7 @@ type PauseServiceRequest struct {
 
 func (x *PauseServiceRequest) Reset() {
 	*x = PauseServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3292,7 @@ func (x *PauseServiceRequest) String() string {
 func (*PauseServiceRequest) ProtoMessage() {}
 
 func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3305,7 @@ func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceRequest.ProtoReflect.Descriptor instead.
 func (*PauseServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PauseServiceRequest) GetService() string {
@@ -3170,7 +3331,7 @@ type PauseServiceResponse struct {
 
 func (x *PauseServiceResponse) Reset() {
 	*x = PauseServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3182,7 +3343,7 @@ func (x *PauseServiceResponse) String() string {
 func (*PauseServiceResponse) ProtoMessage() {}
 
 func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3195,7 +3356,7 @@ func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceResponse.ProtoReflect.Descriptor instead.
 func (*PauseServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PauseServiceResponse) GetGeneration() int32 {
@@ -3216,7 +3377,7 @@ type ResumeServiceRequest struct {
 
 func (x *ResumeServiceRequest) Reset() {
 	*x = ResumeServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3389,7 @@ func (x *ResumeServiceRequest) String() string {
 func (*ResumeServiceRequest) ProtoMessage() {}
 
 func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3402,7 @@ func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceRequest.ProtoReflect.Descriptor instead.
 func (*ResumeServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ResumeServiceRequest) GetService() string {
@@ -3267,7 +3428,7 @@ type ResumeServiceResponse struct {
 
 func (x *ResumeServiceResponse) Reset() {
 	*x = ResumeServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3279,7 +3440,7 @@ func (x *ResumeServiceResponse) String() string {
 func (*ResumeServiceResponse) ProtoMessage() {}
 
 func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3292,7 +3453,7 @@ func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceResponse.ProtoReflect.Descriptor instead.
 func (*ResumeServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ResumeServiceResponse) GetGeneration() int32 {
@@ -3312,7 +3473,7 @@ type DeleteRevisionRequest struct {
 
 func (x *DeleteRevisionRequest) Reset() {
 	*x = DeleteRevisionRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3485,7 @@ func (x *DeleteRevisionRequest) String() string {
 func (*DeleteRevisionRequest) ProtoMessage() {}
 
 func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3498,7 @@ func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeleteRevisionRequest) GetService() string {
@@ -3362,7 +3523,7 @@ type DeleteRevisionResponse struct {
 
 func (x *DeleteRevisionResponse) Reset() {
 	*x = DeleteRevisionResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3374,7 +3535,7 @@ func (x *DeleteRevisionResponse) String() string {
 func (*DeleteRevisionResponse) ProtoMessage() {}
 
 func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3387,7 +3548,7 @@ func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 type ExplainServiceRequest struct {
@@ -3399,7 +3560,7 @@ type ExplainServiceRequest struct {
 
 func (x *ExplainServiceRequest) Reset() {
 	*x = ExplainServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3411,7 +3572,7 @@ func (x *ExplainServiceRequest) String() string {
 func (*ExplainServiceRequest) ProtoMessage() {}
 
 func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3424,7 +3585,7 @@ func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceRequest.ProtoReflect.Descriptor instead.
 func (*ExplainServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExplainServiceRequest) GetService() string {
@@ -3437,8 +3598,8 @@ func (x *ExplainServiceRequest) GetService() string {
 type ExplainServiceResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Summary in one sentence.
-	Summary       string            `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
+	// The most severe condition.
+	Summary       *Condition        `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
 	Sections      []*ExplainSection `protobuf:"bytes,3,rep,name=sections,proto3" json:"sections,omitempty"`
 	Health        *ServiceHealth    `protobuf:"bytes,4,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3447,7 +3608,7 @@ type ExplainServiceResponse struct {
 
 func (x *ExplainServiceResponse) Reset() {
 	*x = ExplainServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3620,7 @@ func (x *ExplainServiceResponse) String() string {
 func (*ExplainServiceResponse) ProtoMessage() {}
 
 func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3633,7 @@ func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceResponse.ProtoReflect.Descriptor instead.
 func (*ExplainServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExplainServiceResponse) GetService() string {
@@ -3482,11 +3643,11 @@ func (x *ExplainServiceResponse) GetService() string {
 	return ""
 }
 
-func (x *ExplainServiceResponse) GetSummary() string {
+func (x *ExplainServiceResponse) GetSummary() *Condition {
 	if x != nil {
 		return x.Summary
 	}
-	return ""
+	return nil
 }
 
 func (x *ExplainServiceResponse) GetSections() []*ExplainSection {
@@ -3506,16 +3667,16 @@ func (x *ExplainServiceResponse) GetHealth() *ServiceHealth {
 type ExplainSection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Title, e.g. desired, saga, catalog, routes, gateways, processes,
-	// differences, revisions, to do.
-	Title         string   `protobuf:"bytes,1,opt,name=title,proto3" json:"title,omitempty"`
-	Lines         []string `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
+	// differences, revisions, actions.
+	Title         string       `protobuf:"bytes,1,opt,name=title,proto3" json:"title,omitempty"`
+	Lines         []*Condition `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExplainSection) Reset() {
 	*x = ExplainSection{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3527,7 +3688,7 @@ func (x *ExplainSection) String() string {
 func (*ExplainSection) ProtoMessage() {}
 
 func (x *ExplainSection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3540,7 +3701,7 @@ func (x *ExplainSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainSection.ProtoReflect.Descriptor instead.
 func (*ExplainSection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExplainSection) GetTitle() string {
@@ -3550,7 +3711,7 @@ func (x *ExplainSection) GetTitle() string {
 	return ""
 }
 
-func (x *ExplainSection) GetLines() []string {
+func (x *ExplainSection) GetLines() []*Condition {
 	if x != nil {
 		return x.Lines
 	}
@@ -3567,7 +3728,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +3740,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +3753,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListEventsRequest) GetService() string {
@@ -3618,7 +3779,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3791,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3804,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -3654,20 +3815,23 @@ func (x *ListEventsResponse) GetEvents() []*Event {
 }
 
 type Event struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	At            *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	Generation    int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Revision      string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	Attempt       int32                  `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Kind          string                 `protobuf:"bytes,5,opt,name=kind,proto3" json:"kind,omitempty"`
-	Text          string                 `protobuf:"bytes,6,opt,name=text,proto3" json:"text,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	At         *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	Generation int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Revision   string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Attempt    int32                  `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Kind       string                 `protobuf:"bytes,5,opt,name=kind,proto3" json:"kind,omitempty"`
+	Text       string                 `protobuf:"bytes,6,opt,name=text,proto3" json:"text,omitempty"`
+	// A stable code and the data in text; see Condition.
+	Reason        string            `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	Details       map[string]string `protobuf:"bytes,8,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3843,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3856,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Event) GetAt() *timestamppb.Timestamp {
@@ -3737,6 +3901,20 @@ func (x *Event) GetText() string {
 	return ""
 }
 
+func (x *Event) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Event) GetDetails() map[string]string {
+	if x != nil {
+		return x.Details
+	}
+	return nil
+}
+
 type StreamLogsRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -3752,7 +3930,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3764,7 +3942,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3777,7 +3955,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -3824,7 +4002,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +4014,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4027,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -3870,7 +4048,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +4060,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +4073,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -3932,7 +4110,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4122,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4135,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -4013,7 +4191,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +4203,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +4216,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -4071,7 +4249,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4083,7 +4261,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4096,7 +4274,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -4115,7 +4293,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4305,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4318,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -4159,7 +4337,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4171,7 +4349,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4184,7 +4362,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -4207,7 +4385,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4219,7 +4397,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4232,7 +4410,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -4266,7 +4444,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4278,7 +4456,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4291,7 +4469,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -4316,7 +4494,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4506,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4519,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 type ListGatewaysResponse struct {
@@ -4353,7 +4531,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4543,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4556,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -4410,7 +4588,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4422,7 +4600,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4435,7 +4613,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -4531,7 +4709,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4543,7 +4721,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4556,7 +4734,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -4574,7 +4752,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4586,7 +4764,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4599,7 +4777,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 type RetireHostRequest struct {
@@ -4611,7 +4789,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4623,7 +4801,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4636,7 +4814,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -4654,7 +4832,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4844,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4857,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 type DrainHostRequest struct {
@@ -4691,7 +4869,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4703,7 +4881,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4716,7 +4894,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -4729,14 +4907,14 @@ func (x *DrainHostRequest) GetName() string {
 type DrainHostResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Detail says what moves, or why what runs there stays.
-	Detail        string `protobuf:"bytes,1,opt,name=detail,proto3" json:"detail,omitempty"`
+	Detail        *Condition `protobuf:"bytes,1,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4748,7 +4926,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4761,14 +4939,14 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
-func (x *DrainHostResponse) GetDetail() string {
+func (x *DrainHostResponse) GetDetail() *Condition {
 	if x != nil {
 		return x.Detail
 	}
-	return ""
+	return nil
 }
 
 type UndrainHostRequest struct {
@@ -4780,7 +4958,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4792,7 +4970,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4805,7 +4983,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -4823,7 +5001,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4835,7 +5013,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4848,7 +5026,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 type ListHostsRequest struct {
@@ -4859,7 +5037,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +5049,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,21 +5062,21 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 type ListHostsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Hosts []*HostStatus          `protobuf:"bytes,1,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	// Notes about services whose instances are not spread as they could be.
-	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Warnings about instance placement.
+	Notes         []*Condition `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4910,7 +5088,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4923,7 +5101,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -4933,7 +5111,7 @@ func (x *ListHostsResponse) GetHosts() []*HostStatus {
 	return nil
 }
 
-func (x *ListHostsResponse) GetNotes() []string {
+func (x *ListHostsResponse) GetNotes() []*Condition {
 	if x != nil {
 		return x.Notes
 	}
@@ -4951,7 +5129,7 @@ type HostStatus struct {
 	// process ends in order), left, revoked.
 	State string `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	// Detail says what moves away from a host that drains, or why it stays.
-	Detail string `protobuf:"bytes,7,opt,name=detail,proto3" json:"detail,omitempty"`
+	Detail *Condition `protobuf:"bytes,7,opt,name=detail,proto3" json:"detail,omitempty"`
 	// Free bytes on the disk of its folder; zero where it is not known.
 	FreeBytes int64 `protobuf:"varint,8,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	// Refuses says why it takes no more instances; empty when it does.
@@ -4962,7 +5140,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4974,7 +5152,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4987,7 +5165,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *HostStatus) GetName() string {
@@ -5032,11 +5210,11 @@ func (x *HostStatus) GetState() string {
 	return ""
 }
 
-func (x *HostStatus) GetDetail() string {
+func (x *HostStatus) GetDetail() *Condition {
 	if x != nil {
 		return x.Detail
 	}
-	return ""
+	return nil
 }
 
 func (x *HostStatus) GetFreeBytes() int64 {
@@ -5061,7 +5239,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5073,7 +5251,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5086,7 +5264,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 type GetInfoResponse struct {
@@ -5097,7 +5275,7 @@ type GetInfoResponse struct {
 	Leading       bool                   `protobuf:"varint,4,opt,name=leading,proto3" json:"leading,omitempty"`
 	Store         string                 `protobuf:"bytes,5,opt,name=store,proto3" json:"store,omitempty"`
 	Guarantee     string                 `protobuf:"bytes,6,opt,name=guarantee,proto3" json:"guarantee,omitempty"`
-	Alarms        []string               `protobuf:"bytes,7,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	Alerts        []*Condition           `protobuf:"bytes,7,rep,name=alerts,proto3" json:"alerts,omitempty"`
 	GatewayUrl    string                 `protobuf:"bytes,8,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5105,7 +5283,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5295,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5308,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -5175,9 +5353,9 @@ func (x *GetInfoResponse) GetGuarantee() string {
 	return ""
 }
 
-func (x *GetInfoResponse) GetAlarms() []string {
+func (x *GetInfoResponse) GetAlerts() []*Condition {
 	if x != nil {
-		return x.Alarms
+		return x.Alerts
 	}
 	return nil
 }
@@ -5193,7 +5371,21 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe8\x02\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\tCondition\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12=\n" +
+	"\adetails\x18\x02 \x03(\v2#.fairlead.v1.Condition.DetailsEntryR\adetails\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x1a:\n" +
+	"\fDetailsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\x01\n" +
+	"\vPendingStop\x12\x1c\n" +
+	"\tinstances\x18\x01 \x03(\tR\tinstances\x12\x18\n" +
+	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
+	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
+	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xe8\x02\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -5232,7 +5424,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04took\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04took\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\x05R\aattempt\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\tR\brevision\x120\n" +
-	"\x05began\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x05began\"\xa8\x02\n" +
+	"\x05began\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x05began\"\xde\x02\n" +
 	"\rDeploymentEnd\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5246,7 +5438,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04hint\x18\t \x01(\tR\x04hint\x12\x1f\n" +
 	"\vreason_code\x18\n" +
 	" \x01(\tR\n" +
-	"reasonCode\"-\n" +
+	"reasonCode\x124\n" +
+	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficStatusR\atraffic\"-\n" +
 	"\x11GetServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
 	"\x12GetServiceResponse\x12.\n" +
@@ -5298,7 +5491,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xb1\b\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xd4\b\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5315,22 +5508,21 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"deployment\x12D\n" +
 	"\x0efailed_release\x18\x1e \x01(\v2\x1d.fairlead.v1.DeploymentStatusR\rfailedRelease\x12\x1a\n" +
 	"\bdeleting\x18\n" +
-	" \x01(\bR\bdeleting\x12%\n" +
-	"\x0eneeds_operator\x18\v \x01(\tR\rneedsOperator\x12\x1d\n" +
+	" \x01(\bR\bdeleting\x12\x1d\n" +
 	"\n" +
-	"host_names\x18\f \x03(\tR\thostNames\x12\x16\n" +
-	"\x06alarms\x18\r \x03(\tR\x06alarms\x12\x16\n" +
+	"host_names\x18\f \x03(\tR\thostNames\x12.\n" +
+	"\x06alerts\x18\r \x03(\v2\x16.fairlead.v1.ConditionR\x06alerts\x12\x16\n" +
 	"\x06paused\x18\x0e \x01(\bR\x06paused\x12A\n" +
 	"\x0ewanted_traffic\x18\x0f \x03(\v2\x1a.fairlead.v1.TrafficTargetR\rwantedTraffic\x12\x16\n" +
-	"\x06pinned\x18\x10 \x01(\tR\x06pinned\x12\x12\n" +
+	"\x06pinned\x18\x10 \x01(\bR\x06pinned\x12\x12\n" +
 	"\x04warm\x18\x11 \x01(\tR\x04warm\x129\n" +
 	"\n" +
 	"warm_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\twarmUntil\x125\n" +
-	"\amissing\x18\x13 \x03(\v2\x1b.fairlead.v1.MissingCreditsR\amissing\x12\x14\n" +
-	"\x05notes\x18\x14 \x03(\tR\x05notes\x12\x12\n" +
+	"\amissing\x18\x13 \x03(\v2\x1b.fairlead.v1.MissingCreditsR\amissing\x12,\n" +
+	"\x05notes\x18\x14 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\x12\x12\n" +
 	"\x04view\x18\x15 \x01(\tR\x04view\x12:\n" +
-	"\fview_holders\x18\x16 \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12\x14\n" +
-	"\x05stops\x18\x17 \x03(\tR\x05stops\x12\x18\n" +
+	"\fview_holders\x18\x16 \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12.\n" +
+	"\x05stops\x18\x17 \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\x12\x18\n" +
 	"\arefused\x18\x18 \x01(\x05R\arefused\x122\n" +
 	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xd1\x01\n" +
 	"\n" +
@@ -5450,14 +5642,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
-	"\x11expected_revision\x18\x05 \x01(\tR\x10expectedRevision\"\x81\x01\n" +
+	"\x11expected_revision\x18\x05 \x01(\tR\x10expectedRevision\"\xa2\x01\n" +
 	"\x17RollbackServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04warm\x18\x04 \x01(\bR\x04warm\"`\n" +
+	"\x04warm\x18\x04 \x01(\bR\x04warm\x12\x1f\n" +
+	"\vreason_code\x18\x05 \x01(\tR\n" +
+	"reasonCode\"`\n" +
 	"\x13AbortServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\"6\n" +
@@ -5491,20 +5685,20 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\tR\brevision\"\x18\n" +
 	"\x16DeleteRevisionResponse\"1\n" +
 	"\x15ExplainServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xb9\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xd1\x01\n" +
 	"\x16ExplainServiceResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
-	"\asummary\x18\x02 \x01(\tR\asummary\x127\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x120\n" +
+	"\asummary\x18\x02 \x01(\v2\x16.fairlead.v1.ConditionR\asummary\x127\n" +
 	"\bsections\x18\x03 \x03(\v2\x1b.fairlead.v1.ExplainSectionR\bsections\x122\n" +
-	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"<\n" +
+	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"T\n" +
 	"\x0eExplainSection\x12\x14\n" +
-	"\x05title\x18\x01 \x01(\tR\x05title\x12\x14\n" +
-	"\x05lines\x18\x02 \x03(\tR\x05lines\"C\n" +
+	"\x05title\x18\x01 \x01(\tR\x05title\x12,\n" +
+	"\x05lines\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05lines\"C\n" +
 	"\x11ListEventsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x05R\x05limit\"@\n" +
 	"\x12ListEventsResponse\x12*\n" +
-	"\x06events\x18\x01 \x03(\v2\x12.fairlead.v1.EventR\x06events\"\xb1\x01\n" +
+	"\x06events\x18\x01 \x03(\v2\x12.fairlead.v1.EventR\x06events\"\xc0\x02\n" +
 	"\x05Event\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1e\n" +
 	"\n" +
@@ -5513,7 +5707,12 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12\x18\n" +
 	"\aattempt\x18\x04 \x01(\x05R\aattempt\x12\x12\n" +
 	"\x04kind\x18\x05 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04text\x18\x06 \x01(\tR\x04text\"\x9c\x01\n" +
+	"\x04text\x18\x06 \x01(\tR\x04text\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x129\n" +
+	"\adetails\x18\b \x03(\v2\x1f.fairlead.v1.Event.DetailsEntryR\adetails\x1a:\n" +
+	"\fDetailsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x01\n" +
 	"\x11StreamLogsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x16\n" +
@@ -5574,16 +5773,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
 	"\x12RetireHostResponse\"&\n" +
 	"\x10DrainHostRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"+\n" +
-	"\x11DrainHostResponse\x12\x16\n" +
-	"\x06detail\x18\x01 \x01(\tR\x06detail\"(\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
+	"\x11DrainHostResponse\x12.\n" +
+	"\x06detail\x18\x01 \x01(\v2\x16.fairlead.v1.ConditionR\x06detail\"(\n" +
 	"\x12UndrainHostRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x15\n" +
 	"\x13UndrainHostResponse\"\x12\n" +
-	"\x10ListHostsRequest\"X\n" +
+	"\x10ListHostsRequest\"p\n" +
 	"\x11ListHostsResponse\x12-\n" +
-	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x8a\x02\n" +
+	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12,\n" +
+	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xa2\x02\n" +
 	"\n" +
 	"HostStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -5591,20 +5790,20 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tconnected\x18\x03 \x01(\bR\tconnected\x121\n" +
 	"\x06silent\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x1c\n" +
 	"\tinstances\x18\x05 \x01(\x05R\tinstances\x12\x14\n" +
-	"\x05state\x18\x06 \x01(\tR\x05state\x12\x16\n" +
-	"\x06detail\x18\a \x01(\tR\x06detail\x12\x1d\n" +
+	"\x05state\x18\x06 \x01(\tR\x05state\x12.\n" +
+	"\x06detail\x18\a \x01(\v2\x16.fairlead.v1.ConditionR\x06detail\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\b \x01(\x03R\tfreeBytes\x12\x18\n" +
 	"\arefuses\x18\t \x01(\tR\arefuses\"\x10\n" +
-	"\x0eGetInfoRequest\"\xea\x01\n" +
+	"\x0eGetInfoRequest\"\x82\x02\n" +
 	"\x0fGetInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\tR\x05epoch\x12\x18\n" +
 	"\aleading\x18\x04 \x01(\bR\aleading\x12\x14\n" +
 	"\x05store\x18\x05 \x01(\tR\x05store\x12\x1c\n" +
-	"\tguarantee\x18\x06 \x01(\tR\tguarantee\x12\x16\n" +
-	"\x06alarms\x18\a \x03(\tR\x06alarms\x12\x1f\n" +
+	"\tguarantee\x18\x06 \x01(\tR\tguarantee\x12.\n" +
+	"\x06alerts\x18\a \x03(\v2\x16.fairlead.v1.ConditionR\x06alerts\x12\x1f\n" +
 	"\vgateway_url\x18\b \x01(\tR\n" +
 	"gatewayUrl*\x8f\x01\n" +
 	"\vHealthState\x12\x1c\n" +
@@ -5663,205 +5862,223 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
-	(*DeployRequest)(nil),           // 1: fairlead.v1.DeployRequest
-	(*DeployResponse)(nil),          // 2: fairlead.v1.DeployResponse
-	(*WatchDeploymentRequest)(nil),  // 3: fairlead.v1.WatchDeploymentRequest
-	(*WatchDeploymentResponse)(nil), // 4: fairlead.v1.WatchDeploymentResponse
-	(*StepProgress)(nil),            // 5: fairlead.v1.StepProgress
-	(*DeploymentEnd)(nil),           // 6: fairlead.v1.DeploymentEnd
-	(*GetServiceRequest)(nil),       // 7: fairlead.v1.GetServiceRequest
-	(*GetServiceResponse)(nil),      // 8: fairlead.v1.GetServiceResponse
-	(*ListServicesRequest)(nil),     // 9: fairlead.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),    // 10: fairlead.v1.ListServicesResponse
-	(*ServiceHealth)(nil),           // 11: fairlead.v1.ServiceHealth
-	(*ServiceSummary)(nil),          // 12: fairlead.v1.ServiceSummary
-	(*Service)(nil),                 // 13: fairlead.v1.Service
-	(*TrafficTarget)(nil),           // 14: fairlead.v1.TrafficTarget
-	(*GetStatusRequest)(nil),        // 15: fairlead.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),       // 16: fairlead.v1.GetStatusResponse
-	(*ViewHolder)(nil),              // 17: fairlead.v1.ViewHolder
-	(*MissingCredits)(nil),          // 18: fairlead.v1.MissingCredits
-	(*TrafficStatus)(nil),           // 19: fairlead.v1.TrafficStatus
-	(*RoutesStatus)(nil),            // 20: fairlead.v1.RoutesStatus
-	(*UnheardGateway)(nil),          // 21: fairlead.v1.UnheardGateway
-	(*RouteTraffic)(nil),            // 22: fairlead.v1.RouteTraffic
-	(*RevisionStatus)(nil),          // 23: fairlead.v1.RevisionStatus
-	(*InstanceStatus)(nil),          // 24: fairlead.v1.InstanceStatus
-	(*DeploymentStatus)(nil),        // 25: fairlead.v1.DeploymentStatus
-	(*ListRevisionsRequest)(nil),    // 26: fairlead.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),   // 27: fairlead.v1.ListRevisionsResponse
-	(*ScaleServiceRequest)(nil),     // 28: fairlead.v1.ScaleServiceRequest
-	(*ScaleServiceResponse)(nil),    // 29: fairlead.v1.ScaleServiceResponse
-	(*RestartServiceRequest)(nil),   // 30: fairlead.v1.RestartServiceRequest
-	(*RestartServiceResponse)(nil),  // 31: fairlead.v1.RestartServiceResponse
-	(*DeleteServiceRequest)(nil),    // 32: fairlead.v1.DeleteServiceRequest
-	(*DeleteServiceResponse)(nil),   // 33: fairlead.v1.DeleteServiceResponse
-	(*SetTrafficRequest)(nil),       // 34: fairlead.v1.SetTrafficRequest
-	(*SetTrafficResponse)(nil),      // 35: fairlead.v1.SetTrafficResponse
-	(*RollbackServiceRequest)(nil),  // 36: fairlead.v1.RollbackServiceRequest
-	(*RollbackServiceResponse)(nil), // 37: fairlead.v1.RollbackServiceResponse
-	(*AbortServiceRequest)(nil),     // 38: fairlead.v1.AbortServiceRequest
-	(*AbortServiceResponse)(nil),    // 39: fairlead.v1.AbortServiceResponse
-	(*RetryServiceRequest)(nil),     // 40: fairlead.v1.RetryServiceRequest
-	(*RetryServiceResponse)(nil),    // 41: fairlead.v1.RetryServiceResponse
-	(*PauseServiceRequest)(nil),     // 42: fairlead.v1.PauseServiceRequest
-	(*PauseServiceResponse)(nil),    // 43: fairlead.v1.PauseServiceResponse
-	(*ResumeServiceRequest)(nil),    // 44: fairlead.v1.ResumeServiceRequest
-	(*ResumeServiceResponse)(nil),   // 45: fairlead.v1.ResumeServiceResponse
-	(*DeleteRevisionRequest)(nil),   // 46: fairlead.v1.DeleteRevisionRequest
-	(*DeleteRevisionResponse)(nil),  // 47: fairlead.v1.DeleteRevisionResponse
-	(*ExplainServiceRequest)(nil),   // 48: fairlead.v1.ExplainServiceRequest
-	(*ExplainServiceResponse)(nil),  // 49: fairlead.v1.ExplainServiceResponse
-	(*ExplainSection)(nil),          // 50: fairlead.v1.ExplainSection
-	(*ListEventsRequest)(nil),       // 51: fairlead.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),      // 52: fairlead.v1.ListEventsResponse
-	(*Event)(nil),                   // 53: fairlead.v1.Event
-	(*StreamLogsRequest)(nil),       // 54: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 55: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 56: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 57: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 58: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 59: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 60: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 61: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 62: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 63: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 64: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 65: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 66: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 67: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 68: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 69: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 70: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 71: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 72: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 73: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 74: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 75: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 76: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 77: fairlead.v1.HostStatus
-	(*GetInfoRequest)(nil),          // 78: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 79: fairlead.v1.GetInfoResponse
-	nil,                             // 80: fairlead.v1.SetTrafficRequest.TagsEntry
-	(*Template)(nil),                // 81: fairlead.v1.Template
-	(*durationpb.Duration)(nil),     // 82: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 83: google.protobuf.Timestamp
+	(*Condition)(nil),               // 1: fairlead.v1.Condition
+	(*PendingStop)(nil),             // 2: fairlead.v1.PendingStop
+	(*DeployRequest)(nil),           // 3: fairlead.v1.DeployRequest
+	(*DeployResponse)(nil),          // 4: fairlead.v1.DeployResponse
+	(*WatchDeploymentRequest)(nil),  // 5: fairlead.v1.WatchDeploymentRequest
+	(*WatchDeploymentResponse)(nil), // 6: fairlead.v1.WatchDeploymentResponse
+	(*StepProgress)(nil),            // 7: fairlead.v1.StepProgress
+	(*DeploymentEnd)(nil),           // 8: fairlead.v1.DeploymentEnd
+	(*GetServiceRequest)(nil),       // 9: fairlead.v1.GetServiceRequest
+	(*GetServiceResponse)(nil),      // 10: fairlead.v1.GetServiceResponse
+	(*ListServicesRequest)(nil),     // 11: fairlead.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),    // 12: fairlead.v1.ListServicesResponse
+	(*ServiceHealth)(nil),           // 13: fairlead.v1.ServiceHealth
+	(*ServiceSummary)(nil),          // 14: fairlead.v1.ServiceSummary
+	(*Service)(nil),                 // 15: fairlead.v1.Service
+	(*TrafficTarget)(nil),           // 16: fairlead.v1.TrafficTarget
+	(*GetStatusRequest)(nil),        // 17: fairlead.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),       // 18: fairlead.v1.GetStatusResponse
+	(*ViewHolder)(nil),              // 19: fairlead.v1.ViewHolder
+	(*MissingCredits)(nil),          // 20: fairlead.v1.MissingCredits
+	(*TrafficStatus)(nil),           // 21: fairlead.v1.TrafficStatus
+	(*RoutesStatus)(nil),            // 22: fairlead.v1.RoutesStatus
+	(*UnheardGateway)(nil),          // 23: fairlead.v1.UnheardGateway
+	(*RouteTraffic)(nil),            // 24: fairlead.v1.RouteTraffic
+	(*RevisionStatus)(nil),          // 25: fairlead.v1.RevisionStatus
+	(*InstanceStatus)(nil),          // 26: fairlead.v1.InstanceStatus
+	(*DeploymentStatus)(nil),        // 27: fairlead.v1.DeploymentStatus
+	(*ListRevisionsRequest)(nil),    // 28: fairlead.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),   // 29: fairlead.v1.ListRevisionsResponse
+	(*ScaleServiceRequest)(nil),     // 30: fairlead.v1.ScaleServiceRequest
+	(*ScaleServiceResponse)(nil),    // 31: fairlead.v1.ScaleServiceResponse
+	(*RestartServiceRequest)(nil),   // 32: fairlead.v1.RestartServiceRequest
+	(*RestartServiceResponse)(nil),  // 33: fairlead.v1.RestartServiceResponse
+	(*DeleteServiceRequest)(nil),    // 34: fairlead.v1.DeleteServiceRequest
+	(*DeleteServiceResponse)(nil),   // 35: fairlead.v1.DeleteServiceResponse
+	(*SetTrafficRequest)(nil),       // 36: fairlead.v1.SetTrafficRequest
+	(*SetTrafficResponse)(nil),      // 37: fairlead.v1.SetTrafficResponse
+	(*RollbackServiceRequest)(nil),  // 38: fairlead.v1.RollbackServiceRequest
+	(*RollbackServiceResponse)(nil), // 39: fairlead.v1.RollbackServiceResponse
+	(*AbortServiceRequest)(nil),     // 40: fairlead.v1.AbortServiceRequest
+	(*AbortServiceResponse)(nil),    // 41: fairlead.v1.AbortServiceResponse
+	(*RetryServiceRequest)(nil),     // 42: fairlead.v1.RetryServiceRequest
+	(*RetryServiceResponse)(nil),    // 43: fairlead.v1.RetryServiceResponse
+	(*PauseServiceRequest)(nil),     // 44: fairlead.v1.PauseServiceRequest
+	(*PauseServiceResponse)(nil),    // 45: fairlead.v1.PauseServiceResponse
+	(*ResumeServiceRequest)(nil),    // 46: fairlead.v1.ResumeServiceRequest
+	(*ResumeServiceResponse)(nil),   // 47: fairlead.v1.ResumeServiceResponse
+	(*DeleteRevisionRequest)(nil),   // 48: fairlead.v1.DeleteRevisionRequest
+	(*DeleteRevisionResponse)(nil),  // 49: fairlead.v1.DeleteRevisionResponse
+	(*ExplainServiceRequest)(nil),   // 50: fairlead.v1.ExplainServiceRequest
+	(*ExplainServiceResponse)(nil),  // 51: fairlead.v1.ExplainServiceResponse
+	(*ExplainSection)(nil),          // 52: fairlead.v1.ExplainSection
+	(*ListEventsRequest)(nil),       // 53: fairlead.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),      // 54: fairlead.v1.ListEventsResponse
+	(*Event)(nil),                   // 55: fairlead.v1.Event
+	(*StreamLogsRequest)(nil),       // 56: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 57: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 58: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 59: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 60: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 61: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 62: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 63: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 64: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 65: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 66: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 67: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 68: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 69: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 70: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 71: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 72: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 73: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 74: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 75: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 76: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 77: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 78: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 79: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 80: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 81: fairlead.v1.GetInfoResponse
+	nil,                             // 82: fairlead.v1.Condition.DetailsEntry
+	nil,                             // 83: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 84: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 85: google.protobuf.Timestamp
+	(*Template)(nil),                // 86: fairlead.v1.Template
+	(*durationpb.Duration)(nil),     // 87: google.protobuf.Duration
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	81, // 0: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
-	14, // 1: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	5,  // 2: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	6,  // 3: fairlead.v1.WatchDeploymentResponse.ended:type_name -> fairlead.v1.DeploymentEnd
-	82, // 4: fairlead.v1.StepProgress.took:type_name -> google.protobuf.Duration
-	83, // 5: fairlead.v1.StepProgress.began:type_name -> google.protobuf.Timestamp
-	83, // 6: fairlead.v1.DeploymentEnd.retry_at:type_name -> google.protobuf.Timestamp
-	13, // 7: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	13, // 8: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	12, // 9: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	0,  // 10: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	11, // 11: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	81, // 12: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	14, // 13: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	83, // 14: fairlead.v1.Service.at:type_name -> google.protobuf.Timestamp
-	19, // 15: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficStatus
-	20, // 16: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	23, // 17: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	24, // 18: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	25, // 19: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	25, // 20: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	14, // 21: fairlead.v1.GetStatusResponse.wanted_traffic:type_name -> fairlead.v1.TrafficTarget
-	83, // 22: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	18, // 23: fairlead.v1.GetStatusResponse.missing:type_name -> fairlead.v1.MissingCredits
-	17, // 24: fairlead.v1.GetStatusResponse.view_holders:type_name -> fairlead.v1.ViewHolder
-	11, // 25: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	82, // 26: fairlead.v1.ViewHolder.refused:type_name -> google.protobuf.Duration
-	22, // 27: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	21, // 28: fairlead.v1.RoutesStatus.unheard:type_name -> fairlead.v1.UnheardGateway
-	83, // 29: fairlead.v1.RoutesStatus.held_since:type_name -> google.protobuf.Timestamp
-	82, // 30: fairlead.v1.UnheardGateway.silent:type_name -> google.protobuf.Duration
-	83, // 31: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	83, // 32: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	23, // 33: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	14, // 34: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	80, // 35: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	50, // 36: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	11, // 37: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	53, // 38: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	83, // 39: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	56, // 40: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	58, // 41: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	82, // 42: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	83, // 43: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	66, // 44: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	82, // 45: fairlead.v1.GatewayStatus.silent:type_name -> google.protobuf.Duration
-	77, // 46: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	82, // 47: fairlead.v1.HostStatus.silent:type_name -> google.protobuf.Duration
-	1,  // 48: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	3,  // 49: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	7,  // 50: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	9,  // 51: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	15, // 52: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	26, // 53: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	28, // 54: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	30, // 55: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	32, // 56: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	34, // 57: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	36, // 58: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	38, // 59: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	40, // 60: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	42, // 61: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	44, // 62: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	46, // 63: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	48, // 64: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	51, // 65: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	54, // 66: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	57, // 67: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	60, // 68: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	62, // 69: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	64, // 70: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	67, // 71: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	75, // 72: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	69, // 73: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	71, // 74: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	73, // 75: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	78, // 76: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	2,  // 77: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	4,  // 78: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	8,  // 79: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	10, // 80: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	16, // 81: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	27, // 82: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	29, // 83: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	31, // 84: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	33, // 85: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	35, // 86: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	37, // 87: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	39, // 88: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	41, // 89: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	43, // 90: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	45, // 91: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	47, // 92: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	49, // 93: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	52, // 94: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	55, // 95: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	59, // 96: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	61, // 97: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	63, // 98: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	65, // 99: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	68, // 100: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	76, // 101: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	70, // 102: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	72, // 103: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	74, // 104: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	79, // 105: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	77, // [77:106] is the sub-list for method output_type
-	48, // [48:77] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	82, // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	85, // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	85, // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	86, // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	16, // 4: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	7,  // 5: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	8,  // 6: fairlead.v1.WatchDeploymentResponse.ended:type_name -> fairlead.v1.DeploymentEnd
+	87, // 7: fairlead.v1.StepProgress.took:type_name -> google.protobuf.Duration
+	85, // 8: fairlead.v1.StepProgress.began:type_name -> google.protobuf.Timestamp
+	85, // 9: fairlead.v1.DeploymentEnd.retry_at:type_name -> google.protobuf.Timestamp
+	21, // 10: fairlead.v1.DeploymentEnd.traffic:type_name -> fairlead.v1.TrafficStatus
+	15, // 11: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	15, // 12: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	14, // 13: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	0,  // 14: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	13, // 15: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	86, // 16: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	16, // 17: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	85, // 18: fairlead.v1.Service.at:type_name -> google.protobuf.Timestamp
+	21, // 19: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficStatus
+	22, // 20: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	25, // 21: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	26, // 22: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	27, // 23: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	27, // 24: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,  // 25: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	16, // 26: fairlead.v1.GetStatusResponse.wanted_traffic:type_name -> fairlead.v1.TrafficTarget
+	85, // 27: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	20, // 28: fairlead.v1.GetStatusResponse.missing:type_name -> fairlead.v1.MissingCredits
+	1,  // 29: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	19, // 30: fairlead.v1.GetStatusResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	2,  // 31: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	13, // 32: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	87, // 33: fairlead.v1.ViewHolder.refused:type_name -> google.protobuf.Duration
+	24, // 34: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23, // 35: fairlead.v1.RoutesStatus.unheard:type_name -> fairlead.v1.UnheardGateway
+	85, // 36: fairlead.v1.RoutesStatus.held_since:type_name -> google.protobuf.Timestamp
+	87, // 37: fairlead.v1.UnheardGateway.silent:type_name -> google.protobuf.Duration
+	85, // 38: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	85, // 39: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25, // 40: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	16, // 41: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	83, // 42: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,  // 43: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	52, // 44: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13, // 45: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,  // 46: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	55, // 47: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	85, // 48: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	84, // 49: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	58, // 50: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	60, // 51: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	87, // 52: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	85, // 53: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	68, // 54: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	87, // 55: fairlead.v1.GatewayStatus.silent:type_name -> google.protobuf.Duration
+	1,  // 56: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	79, // 57: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,  // 58: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	87, // 59: fairlead.v1.HostStatus.silent:type_name -> google.protobuf.Duration
+	1,  // 60: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,  // 61: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,  // 62: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,  // 63: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,  // 64: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11, // 65: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17, // 66: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28, // 67: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30, // 68: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	32, // 69: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	34, // 70: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	36, // 71: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	38, // 72: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	40, // 73: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	42, // 74: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	44, // 75: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	46, // 76: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	48, // 77: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	50, // 78: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	53, // 79: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	56, // 80: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	59, // 81: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	62, // 82: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	64, // 83: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	66, // 84: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	69, // 85: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	77, // 86: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	71, // 87: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	73, // 88: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	75, // 89: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	80, // 90: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,  // 91: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,  // 92: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10, // 93: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12, // 94: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18, // 95: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29, // 96: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	31, // 97: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	33, // 98: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	35, // 99: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	37, // 100: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	39, // 101: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	41, // 102: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	43, // 103: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	45, // 104: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	47, // 105: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	49, // 106: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	51, // 107: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	54, // 108: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	57, // 109: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61, // 110: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	63, // 111: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	65, // 112: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	67, // 113: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	70, // 114: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	78, // 115: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	72, // 116: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	74, // 117: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	76, // 118: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	81, // 119: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	91, // [91:120] is the sub-list for method output_type
+	62, // [62:91] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -5870,7 +6087,7 @@ func file_fairlead_v1_operator_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
-	file_fairlead_v1_operator_proto_msgTypes[56].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[58].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -5880,7 +6097,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   80,
+			NumMessages:   84,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

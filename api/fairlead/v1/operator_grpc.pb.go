@@ -940,7 +940,7 @@ type AdminAPIServiceClient interface {
 	// until UndrainHost.
 	DrainHost(ctx context.Context, in *DrainHostRequest, opts ...grpc.CallOption) (*DrainHostResponse, error)
 	UndrainHost(ctx context.Context, in *UndrainHostRequest, opts ...grpc.CallOption) (*UndrainHostResponse, error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alarms.
+	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
 	GetInfo(ctx context.Context, in *GetInfoRequest, opts ...grpc.CallOption) (*GetInfoResponse, error)
 }
 
@@ -1049,7 +1049,7 @@ type AdminAPIServiceServer interface {
 	// until UndrainHost.
 	DrainHost(context.Context, *DrainHostRequest) (*DrainHostResponse, error)
 	UndrainHost(context.Context, *UndrainHostRequest) (*UndrainHostResponse, error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alarms.
+	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
 	GetInfo(context.Context, *GetInfoRequest) (*GetInfoResponse, error)
 	mustEmbedUnimplementedAdminAPIServiceServer()
 }

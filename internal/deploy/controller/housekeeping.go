@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
@@ -28,12 +29,12 @@ func (h *housekeeper) observe(ctx context.Context) error {
 // leader, or that it is settled.
 func (h *housekeeper) noteNeeds(ctx context.Context, work service.Work) error {
 	c := h.op.snapshot().Catalog
-	text := "needs an operator: " + work.NeedsOperator
+	a := alert.New(ReasonNeedsOperator, "needs an operator: {cause}", work.NeedsOperator)
 	if work.NeedsOperator == "" {
-		text = "needs no operator any more; settled is: " + c.Value.NeedsOperator
+		a = alert.New("NeedsOperatorResolved", "needs no operator any more; settled is: {cause}", c.Value.NeedsOperator)
 	}
 	c.Value.NeedsOperator = work.NeedsOperator
-	_, err := h.op.apply(ctx, putCatalog(c), h.op.note("needs-operator", text))
+	_, err := h.op.apply(ctx, putCatalog(c), h.op.note("needs-operator", a))
 	return err
 }
 
@@ -96,7 +97,8 @@ func (h *housekeeper) tellEnds(ctx context.Context) error {
 	list := s.Ends(h.op.world())
 	var staged []any
 	for _, e := range list {
-		staged = append(staged, h.op.event(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance", e.Text()))
+		staged = append(staged, h.op.event(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
+			alert.Alert{Reason: "InstanceExited", Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
 	}
 	if _, err := h.op.apply(ctx, staged...); err != nil {
 		h.op.log.Warn("cannot tell the history of what ended", "service", h.op.service, "error", err)

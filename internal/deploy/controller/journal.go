@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -24,8 +25,8 @@ type journal struct {
 // Save implements saga.Journal.
 func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
 	before := j.op.snapshot().Saga(r.ID)
-	for _, text := range told(before.Value, r) {
-		staged = append(staged, j.op.event(r, "step", text))
+	for _, a := range told(before.Value, r) {
+		staged = append(staged, j.op.event(r, "step", a))
 	}
 	k := key(service.KindSaga, r.ID)
 	if r.Kind == service.WorkDelete && r.State == saga.Done {
@@ -63,26 +64,25 @@ func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, err
 }
 
 // told are the lines of history that lead from one state of a record to the next.
-func told(before, after saga.Record) []string {
-	var out []string
+func told(before, after saga.Record) (out alert.List) {
 	for i, s := range after.Steps {
 		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
-			out = append(out, fmt.Sprintf("%s %s: %s", after.Kind, s.Name, s.Text))
+			out.Add("StepDone", "{kind} {step}: {result}", after.Kind, s.Name, s.Text)
 		}
 	}
 	if after.Held != "" && after.Held != before.Held {
-		out = append(out, fmt.Sprintf("%s: %s", after.Kind, after.Held))
+		out.Add("OperationPaused", "{kind}: {cause}", after.Kind, after.Held)
 	}
 	if before.State == after.State {
 		return out
 	}
 	switch after.State {
 	case saga.Compensating:
-		out = append(out, fmt.Sprintf("%s failed at %s: %s", after.Kind, after.FailedStep, after.Error))
+		out.Add("StepFailed", "{kind} failed at {step}: {error}", after.Kind, after.FailedStep, after.Error)
 	case saga.Waiting:
-		out = append(out, fmt.Sprintf("%s waits %s for its next attempt", after.Kind, after.Backoff))
+		out.Add("RetryScheduled", "{kind} waits {backoff} for its next attempt", after.Kind, after.Backoff)
 	case saga.Superseded, saga.Failed:
-		out = append(out, fmt.Sprintf("%s ended: %s", after.Kind, after.Error))
+		out.Add("OperationEnded", "{kind} ended: {error}", after.Kind, after.Error)
 	}
 	return out
 }

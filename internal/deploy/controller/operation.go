@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -93,11 +94,13 @@ func (o *operation) apply(ctx context.Context, staged ...any) (uint64, error) {
 	return o.writer.apply(ctx, staged...)
 }
 
-func (o *operation) event(r saga.Record, kind, text string) store.Write {
-	return o.writer.event(o.service, r, kind, text)
+func (o *operation) event(r saga.Record, kind string, a alert.Alert) store.Write {
+	return o.writer.event(o.service, r, kind, a)
 }
 
-func (o *operation) note(kind, text string) store.Write { return o.writer.note(o.service, kind, text) }
+func (o *operation) note(kind string, a alert.Alert) store.Write {
+	return o.writer.note(o.service, kind, a)
+}
 
 // subject is the revision that the run is about.
 func (o *operation) subject(r *saga.Run) service.Doc[service.Revision] {

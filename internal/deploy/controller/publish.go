@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -48,7 +49,7 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Ro
 	r.Effect("published", service.PlanText(plan))
 	r.Stage(
 		p.routesWrite(s, plan, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
-		p.op.event(r.Record, "routes", "published: "+service.PlanText(plan)),
+		p.op.event(r.Record, "routes", alert.New("RoutesPublished", "published: {routes}", service.PlanText(plan))),
 	)
 	if err := r.Checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot publish the routes: %w", err)

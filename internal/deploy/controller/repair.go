@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
@@ -27,7 +28,7 @@ func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	_, err := rp.op.apply(ctx,
 		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.world()), "", work.Reason),
 		checkDoc(service.KindCatalog, rp.op.service, s.Catalog),
-		rp.op.note("repair", work.Reason+": published again"),
+		rp.op.note("repair", alert.New("RoutesRepaired", "{cause}: published again", work.Reason)),
 	)
 	if err == nil {
 		rp.metrics.repairs.WithLabelValues("routes").Inc()
@@ -55,7 +56,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(lost)))
-	if _, err := rp.op.apply(ctx, rp.op.note("repair", work.Reason+": assigned again")); err != nil {
+	if _, err := rp.op.apply(ctx, rp.op.note("repair", alert.New("SlotsReassigned", "{cause}: assigned again", work.Reason))); err != nil {
 		return err
 	}
 	err := rp.op.await(ctx, nil, reportWait, func() (bool, time.Duration, error) {
@@ -89,7 +90,7 @@ func (rp *repairer) rewarm(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rev.Value = placed
-	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.note("repair", work.Reason+": placed elsewhere")); err != nil {
+	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.note("repair", alert.New("SlotsMoved", "{cause}: placed elsewhere", work.Reason))); err != nil {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("warm").Inc()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -98,7 +99,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 		routes.Withheld, routes.At = false, time.Now()
 		_, err := r.writer.apply(ctx,
 			put(key(service.KindRoutes, s.Service), s.Routes.Version, routes),
-			r.writer.note(s.Service, "repair", "published the restored routes: "+service.PlanText(routes.Plan)),
+			r.writer.note(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.PlanText(routes.Plan))),
 		)
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
@@ -214,7 +215,7 @@ func (r *recovery) settleStore(ctx context.Context) {
 	var staged []any
 	for _, s := range r.mirror.all() {
 		if s.Desired.Exists() {
-			staged = append(staged, r.writer.note(s.Service, "store", "All gateways are in sync again. "+active[0].Message))
+			staged = append(staged, r.writer.note(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
 		}
 	}
 	for part := range slices.Chunk(staged, eraseAtOnce) {

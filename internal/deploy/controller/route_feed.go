@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/view"
@@ -72,12 +72,12 @@ func (f *routeFeed) repairDrift(ctx context.Context) {
 
 // tellDrift writes it into the history of each service that is routed.
 func (f *routeFeed) tellDrift(ctx context.Context, gateway string) {
-	text := fmt.Sprintf("gateway %s served other routes than were published under the number of its table: the whole table was sent to it anew", gateway)
+	a := alert.New(ReasonGatewayRouteDrift, "gateway {gateway} served other routes than were published under the number of its table: the whole table was sent to it anew", gateway)
 	for _, s := range f.mirror.all() {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue
 		}
-		_, err := f.writer.apply(ctx, f.writer.note(s.Service, "repair", text), checkDoc(service.KindDesired, s.Service, s.Desired))
+		_, err := f.writer.apply(ctx, f.writer.note(s.Service, "repair", a), checkDoc(service.KindDesired, s.Service, s.Desired))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			f.log.Warn("cannot write into a history", "service", s.Service, "error", err)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -55,16 +56,16 @@ func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
 }
 
 // event returns a write that adds an event of saga r to the named service's history.
-func (w *writer) event(name string, r saga.Record, kind, text string) store.Write {
+func (w *writer) event(name string, r saga.Record, kind string, a alert.Alert) store.Write {
 	return put(key(event.KindEvent, name+"."+w.ids.mint()), 0, event.Event{
 		Service: name, At: time.Now(), Generation: r.Generation,
-		Revision: r.Subject, Attempt: r.Attempt, Kind: kind, Text: text,
-	})
+		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
+	}.With(a))
 }
 
 // note is like event, for events that do not belong to a saga.
-func (w *writer) note(name, kind, text string) store.Write {
-	return w.event(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, text)
+func (w *writer) note(name, kind string, a alert.Alert) store.Write {
+	return w.event(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, a)
 }
 
 // essential marks a batch that brings the system back to safety.

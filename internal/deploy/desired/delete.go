@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -56,8 +57,7 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 		tx.Delete(service.KindRevision, revision, rev.Version)
 		addEvent(&tx, event.Event{
 			Service: s.Service, At: r.Author.At, Generation: s.Desired.Value.Generation, Revision: revision,
-			Text: fmt.Sprintf("the record of %s deleted by %s", revision, cmp.Or(r.Author.By, "somebody")),
-		})
+		}.With(alert.New("RevisionDeleted", "the record of {revision} deleted by {by}", revision, cmp.Or(r.Author.By, "somebody"))))
 		return tx.Commit(ctx, w.Store)
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -67,10 +68,13 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 			}
 		}
 	}
+	reason := alert.Reason("ChangeRequested")
+	if c.next.Deleted {
+		reason = "DeleteRequested"
+	}
 	addEvent(&c.Tx, event.Event{
 		Service: name, At: c.next.At, Generation: c.next.Generation,
-		Text: fmt.Sprintf("%s asked for by %s", c.verb, cmp.Or(c.next.By, "somebody")),
-	})
+	}.With(alert.New(reason, "{change} asked for by {by}", c.verb, cmp.Or(c.next.By, "somebody"))))
 	err := c.Commit(ctx, w.Store)
 	if lost := store.AsConflict(err); lost != nil && lost.Key == c.Writes[0].Key {
 		return raceLost(name, lost.Stands)

@@ -1,100 +1,72 @@
-// Package explain says of one service what each record and each part of the
-// world says, where they differ, which one wins and why; for each revision why
-// it is kept and until when; and what a person can do. It is pure: facts in,
-// lines out. It decides nothing: what the controller does next it asks of
-// [service.Plan], what is kept of [service.Snapshot.KeptBy] and
-// [service.Snapshot.MayRoute]. Read [Facts] and [Explain] first.
+// Package explain compares a service's records with the state of its gateways and hosts, and
+// reports the differences and the actions that an operator can take. It performs no I/O.
 package explain
 
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// Facts are everything that an explanation is made of.
+// Facts is the input of Explain.
 type Facts struct {
-	// Snapshot of the service's records. Required.
-	Snapshot *service.Snapshot
-	// World as seen beside the store. Required; its functions may be nil.
-	World *service.World
-	// Health is the same value that the other status commands show.
-	Health service.Health
-	// Leading says that hosts and gateways report to the one who explains.
-	Leading bool
-	// NeedsOperator names what the leader says only a person can settle.
-	NeedsOperator []string
-	// Alarms of the installation.
-	Alarms []string
-	// Stops that wait for callers, in words.
-	Stops []string
-	// Refused are callers that its policy refuses, and that may still pick by what
-	// they hold, in words.
-	Refused []string
-	// Findings on how its instances are seen, each with what to do.
-	Findings []string
-	// Now, as instants are shown against it.
-	Now time.Time
+	Snapshot      *service.Snapshot
+	World         *service.World // its functions may be nil
+	Health        service.Health
+	Leading       bool // whether hosts and gateways report to this replica
+	Stops         []service.StopWait
+	ServiceAlerts alert.List // most severe first
+	DeniedClients alert.List
+	Findings      alert.List // health findings and cluster alerts
+	Now           time.Time
 }
 
-// Report is an explanation.
+// Report explains the state of a service.
 type Report struct {
-	Service string
-	// Summary in one sentence.
-	Summary  string
+	Service  string
+	Summary  alert.Alert
 	Sections []Section
 }
 
-// Section is what one record or part of the world says.
+// Section describes one record or component.
 type Section struct {
 	Title string
-	Lines []string
+	Lines alert.List
 }
 
-// Explain assembles the report.
+// Explain builds the report. Empty sections are omitted.
 func Explain(f Facts) Report {
 	e := newExplainer(f)
-	r := Report{Service: e.s.Service, Summary: e.summary()}
-	for _, part := range []struct {
-		title string
-		lines []string
-	}{
+	return Report{e.s.Service, e.summary(), slices.DeleteFunc([]Section{
 		{"desired", e.desired()},
-		{"saga", append(e.sagas(), e.Stops...)},
+		{"saga", e.sagas()},
 		{"catalog", e.catalog()},
-		{"routes", append(e.routes(), e.hold()...)},
+		{"routes", append(e.routes(), e.queue()...)},
 		{"gateways", e.gateways()},
 		{"processes", e.processes()},
-		{"differences", e.differences()},
+		{"differences", append(e.differences(), e.next())},
 		{"revisions", e.revisions()},
-		{"to do", e.todo()},
-	} {
-		r.Sections = append(r.Sections, Section{Title: part.title, Lines: part.lines})
-	}
-	return r
+		{"actions", slices.Concat(e.ServiceAlerts, e.actions(), e.Findings)},
+	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
-// explainer holds what several sections look at.
 type explainer struct {
 	Facts
-	s     *service.Snapshot
-	w     *service.World
-	work  service.Work // what the controller does next, as far as can be told from here
-	reach service.Reach
-	open  []saga.Record // in flight, collections too
-	needs []string      // what only a person can settle
-
-	missing []service.Missing // credits that nobody can use
+	s       *service.Snapshot
+	w       *service.World
+	work    service.Work // the controller's next action
+	reach   service.Reach
+	open    []saga.Record
+	missing []service.Missing
 }
 
 func newExplainer(f Facts) *explainer {
 	w := *f.World
-	// The leader's own clocks are not known here: a wait is taken to end when it
-	// was said to, and what ends by a clock of the leader's is taken to stand.
+	// The leader's timers are not available here, so assume that only recorded deadlines expire.
 	w.Due = func(r saga.Record) bool { return !f.Now.Before(r.RetryAt) }
 	w.Parked = func(r saga.Record) string {
 		if r.State == saga.Parked {
@@ -105,7 +77,7 @@ func newExplainer(f Facts) *explainer {
 	w.Unreferenced = func(string) time.Duration { return 0 }
 	w.Cooled = func(string) bool { return false }
 	w.Stray = func(string) time.Duration { return 0 }
-	w.Ends = func(string, int) int { return 0 } // the history tells them
+	w.Ends = func(string, int) int { return 0 }
 	e := &explainer{Facts: f, s: f.Snapshot, w: &w}
 	for _, r := range e.s.Sagas {
 		if r.Value.Open() {
@@ -118,14 +90,13 @@ func newExplainer(f Facts) *explainer {
 	}
 	e.missing = service.MissingCredits(w.Of[e.s.Service], revisions, e.w)
 	e.work, e.reach = service.Plan(e.s, e.w), e.s.MayRoute(e.w)
-	e.needs = slices.Clone(f.NeedsOperator)
-	if why := e.work.NeedsOperator; why != "" && !slices.Contains(e.needs, why) && len(e.needs) == 0 {
-		e.needs = append(e.needs, why)
+	if why := e.work.NeedsOperator; why != "" && len(e.ServiceAlerts) == 0 {
+		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", why)}
 	}
 	return e
 }
 
-// current is the open saga that the service belongs to now, a collection aside.
+// current returns the open saga, ignoring garbage collection.
 func (e *explainer) current() (saga.Record, bool) {
 	i := slices.IndexFunc(e.open, func(r saga.Record) bool { return r.Kind != service.WorkCollect })
 	if i < 0 {
@@ -134,97 +105,31 @@ func (e *explainer) current() (saga.Record, bool) {
 	return e.open[i], true
 }
 
-// summary is the gravest of what there is to say.
-func (e *explainer) summary() string {
-	d, c := e.s.Desired.Value, e.s.Catalog.Value
-	c.Service = e.s.Service
-	serving := c.Serving()
-	if state, _ := e.Health.State(); e.Health.Healthy < e.Health.Desired() {
-		serving += fmt.Sprintf(" (%s: %d/%d healthy)", state, e.Health.Healthy, e.Health.Desired())
-	}
+// summary returns the most severe condition.
+func (e *explainer) summary() alert.Alert {
 	r, busy := e.current()
 	failed, blocked := e.s.FailedRelease()
+	behind := slices.IndexFunc(e.w.Gateways, service.KnownGateway.Behind)
+	a := alert.New("InSync", "In sync.")
 	switch {
-	case len(e.needs) > 0:
-		return "it needs an operator: " + e.needs[0]
+	case len(e.ServiceAlerts) > 0:
+		return e.ServiceAlerts[0]
 	case !e.s.Desired.Exists() && len(e.orphans()) > 0:
-		return fmt.Sprintf("this store does not know it, and gateway %s serves it", e.orphans()[0])
-	case d.Deleted:
-		return "it is being deleted"
+		return e.orphans()[0]
+	case e.s.Desired.Value.Deleted:
+		return alert.New("Deleting", "The service is being deleted.")
 	case e.s.Routes.Value.Withheld:
-		return "restoring from a backup; gateways and clients use their cached routes and views"
+		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and views.")
 	case e.s.Routes.Value.Held():
-		return e.hold()[0] + "; " + e.heldFor()[0]
-	case busy && r.State == saga.Waiting:
-		return fmt.Sprintf("%s failed at %s and is tried again at %s; %s", name(r), r.FailedStep, e.clock(r.RetryAt), serving)
-	case busy && r.Held != "":
-		return fmt.Sprintf("%s is held; %s", name(r), serving)
-	case busy && r.State == saga.Compensating:
-		return fmt.Sprintf("%s failed at %s and is being undone; %s by the catalog", name(r), r.FailedStep, serving)
+		return e.queue()[0].And(" {cause}", e.queueCauses()[0].Message)
 	case busy:
-		return fmt.Sprintf("%s is at %s; %s", name(r), at(r), serving)
+		a = sagaState(r)
 	case blocked:
-		return fmt.Sprintf("%s failed (%s) and is not retried; %s", name(failed), failed.Code, serving)
-	case len(e.behind()) > 0:
-		return serving + "; behind: " + strings.Join(e.behind(), ", ")
-	case len(e.differing()) > 0:
-		return serving + ", and not all agree: see the differences"
+		a = sagaState(failed)
+	case behind >= 0:
+		a = unreachable(e.w.Gateways[behind])
+	case len(e.differences()) > 0:
+		a = alert.New("OutOfSync", "Out of sync; see the differences.")
 	}
-	return serving + ", and all agree"
-}
-
-// behind are the gateways that nobody waits for.
-func (e *explainer) behind() []string {
-	var out []string
-	for _, g := range e.w.Gateways {
-		if g.Behind() {
-			out = append(out, "gateway "+g.Name)
-		}
-	}
-	return out
-}
-
-func name(r saga.Record) string {
-	if r.Subject == "" {
-		return r.Kind
-	}
-	return r.Kind + " of " + r.Subject
-}
-
-func at(r saga.Record) string {
-	if r.At() == "" {
-		return "its end"
-	}
-	return r.At()
-}
-
-// clock shows an instant in UTC; the same day's without its date.
-func (e *explainer) clock(t time.Time) string {
-	if t.IsZero() {
-		return "a time that is not known"
-	}
-	t = t.UTC()
-	if y, m, d := e.Now.UTC().Date(); t.Year() == y && t.Month() == m && t.Day() == d {
-		return t.Format(time.TimeOnly)
-	}
-	return t.Format(time.DateTime)
-}
-
-// orphans are the gateways that serve the service by a route that this store
-// does not have, in order.
-func (e *explainer) orphans() []string {
-	var out []string
-	for _, g := range e.w.Gateways {
-		if g.Orphans(e.s.Service) && !e.s.Routes.Value.Withheld {
-			out = append(out, g.Name)
-		}
-	}
-	return out
-}
-
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
+	return a.And(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.traffic(), e.Health.Healthy, e.Health.Desired())
 }

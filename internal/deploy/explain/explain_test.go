@@ -1,31 +1,36 @@
 package explain
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// section's lines, joined.
-func (r Report) section(title string) string {
-	for _, s := range r.Sections {
-		if s.Title == title {
-			return strings.Join(s.Lines, "\n")
-		}
-	}
-	return ""
-}
-
+// says checks that a section has each wanted line, written as "Reason key=value ...".
 func says(t *testing.T, r Report, title string, wants ...string) {
 	t.Helper()
+	var lines alert.List
+	for _, s := range r.Sections {
+		if s.Title == title {
+			lines = s.Lines
+		}
+	}
 	for _, want := range wants {
-		if got := r.section(title); !strings.Contains(got, want) {
-			t.Errorf("%s says\n%s\nwithout %q", title, got, want)
+		fields := strings.Fields(want)
+		if !slices.ContainsFunc(lines, func(a alert.Alert) bool {
+			return string(a.Reason) == fields[0] && !slices.ContainsFunc(fields[1:], func(pair string) bool {
+				key, value, _ := strings.Cut(pair, "=")
+				return a.Details[key] != value
+			})
+		}) {
+			t.Errorf("%s = %v, want %s", title, lines, want)
 		}
 	}
 }
@@ -41,26 +46,25 @@ func settled() Facts {
 
 func TestWhereAllAgreeItIsSaid(t *testing.T) {
 	r := Explain(settled())
-	if r.Summary != "shop-00001 serves all traffic, and all agree" {
+	if r.Summary.Reason != "InSync" || r.Sections[len(r.Sections)-1].Title == "actions" {
 		t.Errorf("summary: %s", r.Summary)
 	}
-	says(t, r, "differences", "none: desired, catalog, routes, gateways and processes agree", "next: nothing is to be done")
-	says(t, r, "to do", "nothing")
+	says(t, r, "differences", "Idle")
 }
 
 func TestRoutesThatDifferFromTheCatalogAreLostOrKeptByWhatAnswers(t *testing.T) {
 	f := settled()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
-	says(t, Explain(f), "differences", "the catalog wins, since its revision answers", "next: repair-routes")
+	says(t, Explain(f), "differences", "RoutesRepairPending", "NextOperation kind=repair-routes")
 
 	f = facts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.Intent = 1, "digest of one"
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
 	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceExited})
 	r := Explain(f)
-	says(t, r, "differences", "the routes win for now", "until an operator has settled")
-	says(t, r, "to do", "needs an operator: the routes", "have it recorded (fairlead traffic shop shop-00002=100)")
-	if !strings.HasPrefix(r.Summary, "it needs an operator: ") {
+	says(t, r, "differences", "RoutesConflict", "AwaitingOperator")
+	says(t, r, "actions", "NeedsOperator")
+	if r.Summary.Reason != "NeedsOperator" {
 		t.Errorf("summary: %s", r.Summary)
 	}
 }
@@ -71,36 +75,36 @@ func TestAServiceThatOnlyAGatewayRemembersIsExplained(t *testing.T) {
 	f.World.Gateways[0].State.Refused = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
 	f.World.Gateways[0].State.Orphaned = []string{"shop"}
 	r := Explain(f)
-	if r.Summary != "this store does not know it, and gateway gw-1 serves it" {
+	if r.Summary.Reason != "OrphanedService" {
 		t.Errorf("summary: %s", r.Summary)
 	}
-	says(t, r, "differences", "the gateway wins until a person deletes the service")
-	says(t, r, "to do", "fairlead delete shop")
+	says(t, r, "differences", "OrphanedRoute gateway=gw-1")
+	says(t, r, "actions", "OrphanedService service=shop")
 }
 
 func TestWhatIsPausedPinnedRefusedOrWarmSaysWhatToDo(t *testing.T) {
 	f := settled()
 	f.Snapshot.Desired.Value.Paused = true
-	says(t, Explain(f), "to do", "it is paused: fairlead rollout resume shop")
+	says(t, Explain(f), "actions", "Paused")
 
 	f = settled()
 	f.Snapshot.Intent, f.Snapshot.Desired.Value.Instances = "digest of another", 1
 	f.Snapshot.Desired.Value.Before = &service.Setting{Instances: 3, Traffic: []service.Target{{Revision: "shop-00001", Percent: 90}, {Percent: 10}}}
-	says(t, Explain(f), "desired", "until that is deployed, what serves keeps 3 instances, traffic 90% to shop-00001, 10% to the latest revision")
+	says(t, Explain(f), "desired", "PreviousSettings instances=3")
 
 	f = settled()
 	f.Snapshot.Desired.Value.Traffic = []service.Target{{Revision: "shop-00001", Percent: 100}}
-	says(t, Explain(f), "to do", "to move it: fairlead traffic shop LATEST=100")
-	says(t, Explain(f), "desired", "pinned: a new revision gets 0%")
+	says(t, Explain(f), "actions", "TrafficPinned")
+	says(t, Explain(f), "desired", "DesiredTraffic traffic=shop-00001=100")
 
 	f = settled()
 	f.World.Gateways[0].State.Refused = map[string]string{"shop": "group is not known"}
-	says(t, Explain(f), "gateways", "it refuses what was published: group is not known")
-	says(t, Explain(f), "to do", "gateway gw-1 refuses the published route")
+	says(t, Explain(f), "gateways", "GatewayRejectedRoute gateway=gw-1")
+	says(t, Explain(f), "actions", "NeedsOperator")
 
 	f = facts()
 	f.Snapshot.Catalog.Value.Warm, f.Snapshot.Catalog.Value.WarmUntil = "shop-00002", now.Add(time.Minute)
-	says(t, Explain(f), "revisions", "kept warm until 2026-03-14 15:10:26")
+	says(t, Explain(f), "revisions", "Warm until=2026-03-14T15:10:26Z")
 }
 
 func TestARecordThatCannotBeReadIsNamed(t *testing.T) {
@@ -108,15 +112,15 @@ func TestARecordThatCannotBeReadIsNamed(t *testing.T) {
 	f.Snapshot.Catalog = service.Doc[service.Catalog]{}
 	f.Snapshot.Broken = []service.Broken{{Kind: service.KindCatalog, Name: "shop", Version: 12, Problem: "unexpected end"}}
 	r := Explain(f)
-	says(t, r, "catalog", "catalog shop (version 12) cannot be read: unexpected end")
-	says(t, r, "to do", "needs an operator: the catalog record shop", "correct or remove it")
+	says(t, r, "catalog", "UnreadableRecord version=12")
+	says(t, r, "actions", "NeedsOperator")
 }
 
 func TestAParkedSagaIsNamedAndHoldsOnlyItsService(t *testing.T) {
 	f := facts()
 	f.deploy(saga.Record{State: saga.Parked, Attempt: 1, Error: "its definition is newer"}, "routes", "")
-	says(t, Explain(f), "saga", "parked: its definition is newer")
-	says(t, Explain(f), "to do", "needs an operator: saga shop.deploy")
+	says(t, Explain(f), "saga", "OperationParked")
+	says(t, Explain(f), "actions", "NeedsOperator")
 }
 
 func TestWhoDoesNotLeadSaysThatHeKnowsLess(t *testing.T) {
@@ -125,8 +129,8 @@ func TestWhoDoesNotLeadSaysThatHeKnowsLess(t *testing.T) {
 	for i := range f.World.Gateways {
 		f.World.Gateways[i].State = nil
 	}
-	says(t, Explain(f), "gateways", "this control does not lead", "was last known to serve")
-	says(t, Explain(f), "processes", "this control does not lead")
+	says(t, Explain(f), "gateways", "NotLeader", "GatewayLastRoutes")
+	says(t, Explain(f), "processes", "NotLeader")
 }
 
 func TestAGatewayThatServesOtherRoutesThanItsTablesNumberSaysIsExplained(t *testing.T) {
@@ -134,11 +138,13 @@ func TestAGatewayThatServesOtherRoutesThanItsTablesNumberSaysIsExplained(t *test
 	g := f.World.Gateways[0].State
 	g.Drifted, g.Drifts = true, 1
 	r := Explain(f)
-	says(t, r, "gateways", "it does not serve what was published under that number: it is sent the whole table")
-	says(t, r, "differences", "gateway gw-1 serves other routes than were published under the number of its table: what is published wins")
-	says(t, r, "revisions", "gateway gw-1 holds routes that this store does not know")
+	says(t, r, "gateways", "GatewayResynced")
+	says(t, r, "differences", "GatewayRouteDrift gateway=gw-1")
+	says(t, r, "revisions", "Routable")
 	g.Drifted = false
 	r = Explain(f)
-	says(t, r, "gateways", "it was found once, since the leader began, to serve other routes")
-	says(t, r, "differences", "none: ")
+	says(t, r, "gateways", "GatewayResynced count=1")
+	if r.Summary.Reason != "InSync" {
+		t.Errorf("summary: %s", r.Summary)
+	}
 }

@@ -129,11 +129,11 @@ func (f *Facts) deploy(r saga.Record, at, state string) {
 
 func (r Report) text() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s\n", r.Service, r.Summary)
+	fmt.Fprintf(&b, "%s: %s\n", r.Service, r.Summary.Message)
 	for _, s := range r.Sections {
 		fmt.Fprintf(&b, "\n%s\n", s.Title)
 		for _, l := range s.Lines {
-			fmt.Fprintf(&b, "  %s\n", l)
+			fmt.Fprintf(&b, "  [%s] %s\n", l.Reason, l.Message)
 		}
 	}
 	return b.String()
@@ -238,23 +238,22 @@ func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
 	f.World.Hosts["h1"] = h
 	f.gateway("gw-2", 25, 130*time.Second)
 	r := Explain(f)
-	says(t, r, "routes", "and 10 wait (gw-1 10, gw-2 is not heard)",
-		"they wait for the end of slot shop-00001.0 of shop-00001 on host h1, which is draining; the host is not heard for 20s: if it does not come back: fairlead hosts retire h1")
-	if want := "; they wait for the end of slot shop-00001.0 of shop-00001 on host h1"; !strings.Contains(r.Summary, want) {
+	says(t, r, "routes", "RequestsQueued requests=10", "AwaitingExit slot=shop-00001.0 host=h1 last_seen=20s")
+	if !strings.Contains(r.Summary.Details["cause"], "shop-00001.0") {
 		t.Errorf("the summary is %q", r.Summary)
 	}
 	f.World.Retired = func(string) bool { return true }
 	h.Connected = false
 	f.World.Hosts["h1"] = h
-	says(t, Explain(f), "routes", "they wait for shop-00002 to be ready")
+	says(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
 
 	f = facts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.Held(plan(2)), At: now}}
 	f.World.Instances, f.World.Of = map[string][]workload.Instance{}, map[string][]workload.Instance{}
 	f.runs(2, workload.Instance{ID: "i2", State: workload.InstanceStarting, Pid: 4712})
-	says(t, Explain(f), "routes", "they wait for slot shop-00002.0 on host h1 to be live")
+	says(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
 	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // where it is moved to
-	says(t, Explain(f), "routes", "they wait for the end of slot shop-00002.0 of shop-00002 on host h1, which is starting")
+	says(t, Explain(f), "routes", "AwaitingExit slot=shop-00002.0 state=starting")
 }
 
 // TestAHostThatIsNotHeardIsADifference: what it said last is not what is known.
@@ -264,8 +263,8 @@ func TestAHostThatIsNotHeardIsADifference(t *testing.T) {
 	h.Connected, h.Silent = false, 16*time.Second
 	f.World.Hosts["h1"] = h
 	r := Explain(f)
-	says(t, r, "differences", "host h1 runs 1 instance of it, and it was not heard for 16s: what is said of them is its last word")
-	if strings.Contains(r.Summary, "all agree") && !strings.Contains(r.Summary, "not all agree") {
+	says(t, r, "differences", "HostUnreachable host=h1 instances=1 last_seen=16s")
+	if r.Summary.Reason != "OutOfSync" {
 		t.Errorf("the summary is %q", r.Summary)
 	}
 }
@@ -276,6 +275,6 @@ func TestADeadGatewayHasCredits(t *testing.T) {
 	f.gateway("gw-2", 30, 12*time.Second)
 	f.World.Of["shop"][0].Away = map[string]int{"gw-2": 33}
 	r := Explain(f)
-	says(t, r, "gateways", "gw-2 has 33 of the 100 credits of what is live, and its hosts do not hear it: nobody else can use them")
-	says(t, r, "to do", "if gateway gw-2 does not come back: fairlead gateways retire gw-2")
+	says(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
+	says(t, r, "actions", "RetireGateway gateway=gw-2")
 }

@@ -5,173 +5,153 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-func (e *explainer) desired() []string {
+func (e *explainer) desired() (out alert.List) {
 	if !e.s.Desired.Exists() {
-		return e.withBroken(service.KindDesired, "there is no desired document")
+		return e.unreadable(service.KindDesired)
 	}
 	d := e.s.Desired.Value
-	by := cmp.Or(d.By, "somebody")
+	by := cmp.Or(d.By, "unknown")
 	if d.Deleted {
-		return []string{fmt.Sprintf("generation %d is a tombstone, by %s at %s: tear it down", d.Generation, by, e.clock(d.At))}
+		out.Add("Deleting", "Generation {generation}: deleted by {by} at {at}.", d.Generation, by, d.At)
+		return out
 	}
-	out := []string{
-		fmt.Sprintf("generation %d, by %s at %s: %s of `%s`", d.Generation, by, e.clock(d.At), plural(d.Instances, "instance"), strings.Join(d.Template.Command, " ")),
-		"traffic: " + wanted(d),
-	}
+	out.Add("DesiredState", "Generation {generation}, by {by} at {at}: {instances} x `{command}`.",
+		d.Generation, by, d.At, d.Instances, strings.Join(d.Template.Command, " "))
+	out.Add("DesiredTraffic", "Traffic: {traffic}.", targets(d.Traffic))
 	if now := e.s.Stands(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
-		out = append(out, fmt.Sprintf("until that is deployed, what serves keeps %s, traffic %s, and the host names %s",
-			plural(now.Instances, "instance"), wanted(now), strings.Join(now.HostsOf(), ", ")))
-	}
-	if d.Paused {
-		out = append(out, "paused: what is in progress holds before its next step")
+		out.Add("PreviousSettings", "Until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
+			now.Instances, targets(now.Traffic), now.HostsOf())
 	}
 	if d.Aborted > 0 {
-		out = append(out, fmt.Sprintf("aborted: attempts of generation %d and before are undone and not tried again", d.Aborted))
+		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.Aborted)
 	}
 	if d.Template.Handover != "" {
-		out = append(out, "handover: "+d.Template.Handover)
+		out.Add("Handover", "Handover: {mode}.", d.Template.Handover)
 	}
 	return out
 }
 
-// withBroken is the line, or, where the record is there and cannot be read, that.
-func (e *explainer) withBroken(kind, line string) []string {
+func (e *explainer) unreadable(kind string) (out alert.List) {
 	for _, b := range e.s.Broken {
 		if b.Kind == kind {
-			return []string{fmt.Sprintf("%s %s (version %d) cannot be read: %s", kind, b.Name, b.Version, b.Problem)}
+			out.Add("UnreadableRecord", "Cannot read {kind} {name} (version {version}): {error}.", kind, b.Name, b.Version, b.Problem)
 		}
 	}
-	return []string{line}
+	return out
 }
 
-func wanted(d service.Desired) string {
-	if len(d.Traffic) == 0 {
-		return "all to the latest revision"
-	}
+func targets(all []service.Target) string {
 	var parts []string
-	for _, t := range d.Traffic {
-		text := fmt.Sprintf("%d%% to %s", t.Percent, cmp.Or(t.Revision, "the latest revision"))
+	for _, t := range all {
+		text := fmt.Sprintf("%s=%d", cmp.Or(t.Revision, service.LatestRevision), t.Percent)
 		if t.Tag != "" {
 			text += " (tag " + t.Tag + ")"
 		}
 		parts = append(parts, text)
 	}
-	text := strings.Join(parts, ", ")
-	if d.Pinned() != "" {
-		text += "; pinned: a new revision gets 0%"
-	}
-	return text
+	return cmp.Or(strings.Join(parts, ", "), service.LatestRevision+"=100")
 }
 
-// sagas tells of what is in flight, else of the newest that ended.
-func (e *explainer) sagas() []string {
-	var out []string
+// traffic formats the catalog's traffic split.
+func (e *explainer) traffic() string {
+	var all []service.Target
+	for _, p := range e.s.Catalog.Value.Traffic {
+		all = append(all, service.Target{Revision: p.Revision, Percent: p.Percent, Tag: p.Tag})
+	}
+	if len(all) == 0 {
+		return "none"
+	}
+	return targets(all)
+}
+
+// sagas describes the failed release and open sagas, or else the last saga that ended.
+func (e *explainer) sagas() (out alert.List) {
 	if r, failed := e.s.FailedRelease(); failed {
-		out = e.saga(r)
+		out = sagaSteps(r)
 	}
 	for _, r := range e.open {
-		out = append(out, e.saga(r)...)
+		out = append(out, sagaSteps(r)...)
 	}
-	for _, b := range e.s.Broken {
-		if b.Kind == service.KindSaga {
-			out = append(out, fmt.Sprintf("saga %s (version %d) cannot be read: %s", b.Name, b.Version, b.Problem))
-		}
-	}
-	if len(out) > 0 {
-		return out
-	}
-	var newest saga.Record
+	out = append(out, e.unreadable(service.KindSaga)...)
+	var last saga.Record
 	for _, r := range e.s.Sagas {
-		if r.Value.Kind != service.WorkCollect && r.Value.Ended.After(newest.Ended) {
-			newest = r.Value
+		if r.Value.Kind != service.WorkCollect && r.Value.Ended.After(last.Ended) {
+			last = r.Value
 		}
 	}
-	if newest.ID == "" {
-		return []string{"none in flight"}
+	if len(out) == 0 && last.ID != "" {
+		out = append(out, sagaState(last).AndIf(last.Error != "", " Error: {error}.", last.Error))
 	}
-	line := fmt.Sprintf("none in flight; the last was the %s for generation %d: %s at %s", name(newest), newest.Generation, newest.State, e.clock(newest.Ended))
-	if newest.Error != "" {
-		line += ": " + newest.Error
+	for _, s := range e.Stops {
+		out.Add("StopPending", "Stopping {instances} ({cause}) waits for {clients}, until {until} at the latest.",
+			s.Instances, s.Reason, s.For.Text(), s.Until)
 	}
-	return []string{line}
+	return out
 }
 
-func (e *explainer) saga(r saga.Record) []string {
-	head := fmt.Sprintf("%s for generation %d, attempt %d: %s", name(r), r.Generation, r.Attempt, e.state(r))
-	out := []string{head}
+func sagaSteps(r saga.Record) (out alert.List) {
+	out = append(out, sagaState(r).AndIf(r.Error != "", " Error: {error}.", r.Error))
 	for _, s := range r.Steps {
-		if s.State == "" {
-			continue
+		if s.State != "" {
+			out = append(out, alert.New("Step", "Step {step} {state}", s.Name, s.State).AndIf(s.Text != "", ": {result}", s.Text))
 		}
-		line := "step " + s.Name + " " + s.State
-		if s.Text != "" {
-			line += ": " + s.Text
-		}
-		out = append(out, line)
 	}
 	if p := r.Effects["published"]; p != "" {
-		out = append(out, "this attempt published: "+p)
+		out.Add("AttemptPublished", "This attempt published {routes}.", p)
 	}
 	if len(r.LastLines) > 0 {
-		out = append(out, "last lines: "+strings.Join(r.LastLines, " / "))
+		out.Add("LastLogs", "Last log lines: {lines}", strings.Join(r.LastLines, " / "))
 	}
 	return out
 }
 
-func (e *explainer) state(r saga.Record) string {
+func sagaState(r saga.Record) alert.Alert {
+	state := func(reason alert.Reason, template string, values ...any) alert.Alert {
+		return alert.New(reason, "The {kind} operation", r.Kind).AndIf(r.Subject != "", " for {revision}", r.Subject).
+			And(" (generation {generation}, attempt {attempt}) ", r.Generation, r.Attempt).And(template, values...)
+	}
 	switch {
 	case r.Held != "":
-		return r.Held
+		return state("OperationPaused", "is on hold: {cause}.", r.Held)
 	case r.State == saga.Failed:
-		return fmt.Sprintf("failed at step %s (%s)", r.FailedStep, r.Code)
+		return state("OperationFailed", "failed at step {step} ({code}) and will not be retried.", r.FailedStep, r.Code)
 	case r.State == saga.Waiting:
-		return fmt.Sprintf("it failed at %s (%s) and is tried again at %s", r.FailedStep, r.Error, e.clock(r.RetryAt))
-	case r.State == saga.Compensating && r.Effects["undo"] != "":
-		return fmt.Sprintf("it failed at %s (%s); what it did cannot be undone yet (%s), and is tried again at %s", r.FailedStep, r.Error, r.Effects["undo"], e.clock(r.RetryAt))
+		return state("RetryScheduled", "failed at step {step}. Next retry: {retry_at}.", r.FailedStep, r.RetryAt)
 	case r.State == saga.Compensating:
-		return fmt.Sprintf("it failed at %s (%s), and what it did is being undone", r.FailedStep, r.Error)
+		return state("RollingBack", "failed at step {step} and is rolling back.", r.FailedStep)
 	case r.State == saga.Parked:
-		return "parked: " + r.Error
+		return state("OperationParked", "cannot continue without an operator.")
+	case !r.Open():
+		return state("OperationEnded", "ended at {at}: {state}.", r.Ended, r.State)
 	}
-	return "it is at " + at(r)
+	return state("OperationRunning", "is at step {step}.", cmp.Or(r.At(), "end"))
 }
 
-func (e *explainer) catalog() []string {
+func (e *explainer) catalog() (out alert.List) {
 	if !e.s.Catalog.Exists() {
-		return e.withBroken(service.KindCatalog, "there is no catalog record: nothing was ever recorded as true")
+		return e.unreadable(service.KindCatalog)
 	}
 	c := e.s.Catalog.Value
-	c.Service = e.s.Service
-	out := []string{fmt.Sprintf("generation %d is applied; %s; the latest revision is %s", c.ObservedGeneration, c.Serving(), cmp.Or(c.Latest, "none"))}
-	for _, p := range c.Traffic {
-		if p.Tag != "" {
-			out = append(out, fmt.Sprintf("tag %s leads to %s", p.Tag, p.Revision))
-		}
-	}
-	if c.Warm != "" {
-		out = append(out, fmt.Sprintf("%s is kept warm until %s: going back to it is one write", c.Warm, c.WarmUntil.UTC().Format(time.DateTime)))
-	}
+	out.Add("Applied", "Generation {generation} is applied. Traffic: {traffic}. Latest revision: {latest}.",
+		c.ObservedGeneration, e.traffic(), cmp.Or(c.Latest, "none"))
 	return out
 }
 
-func (e *explainer) routes() []string {
-	if !e.s.Routes.Exists() {
-		return e.withBroken(service.KindRoutes, "nothing is published")
-	}
+func (e *explainer) routes() (out alert.List) {
 	r := e.s.Routes
-	line := fmt.Sprintf("table %d: %s", r.Version, service.PlanText(r.Value.Plan))
-	if r.Value.Reason != "" {
-		line += "; because " + r.Value.Reason
+	if !r.Exists() {
+		return e.unreadable(service.KindRoutes)
 	}
-	out := []string{line}
+	out = append(out, alert.New("RoutesPublished", "Table {table}: {routes}", r.Version, service.PlanText(r.Value.Plan)).
+		AndIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))
 	for _, p := range r.Value.Earlier {
-		out = append(out, fmt.Sprintf("before, from table %d on: %s", p.Sequence, service.PlanText(p.Plan)))
+		out.Add("PreviousRoutes", "Previously, from table {table}: {routes}", p.Sequence, service.PlanText(p.Plan))
 	}
-	return slices.Clip(out)
+	return out
 }

@@ -1,141 +1,147 @@
 package explain
 
 import (
-	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const notLeading = "this control does not lead: what they say now is known to the one that does, and here only what was recorded"
-
-func (e *explainer) gateways() []string {
-	var out []string
+func (e *explainer) standbyWarning() (out alert.List) {
 	if !e.Leading {
-		out = append(out, notLeading)
-	}
-	for _, g := range e.w.Gateways {
-		out = append(out, e.gateway(g))
-	}
-	if len(e.w.Gateways) == 0 {
-		out = append(out, "no gateway is known: nothing is routed")
-	}
-	for _, m := range e.missing {
-		out = append(out, fmt.Sprintf("%s has %d of the %d credits of what is live, and its hosts do not hear it: nobody else can use them", m.Gateway, m.Credits, m.Of))
+		out.Add("NotLeader", "This replica is not the leader and shows only stored state.")
 	}
 	return out
 }
 
-func (e *explainer) gateway(g service.KnownGateway) string {
-	serves, keeps := held(g)
-	text := fmt.Sprintf("%s serves %s", g.Name, e.byTable(serves))
-	switch {
-	case g.State == nil && serves.Zero():
-		text = g.Name + " has never said what it serves"
-	case g.State == nil:
-		text = fmt.Sprintf("%s was last known to serve %s", g.Name, e.byTable(serves))
+func (e *explainer) gateways() (out alert.List) {
+	out = e.standbyWarning()
+	for _, g := range e.w.Gateways {
+		out = append(out, e.gateway(g)...)
 	}
-	if keeps != serves {
-		text += "; on its disk is " + e.byTable(keeps)
+	if len(e.w.Gateways) == 0 {
+		out.Add("NoGateways", "No gateways are registered.")
 	}
-	if g.State != nil && g.State.Refused[e.s.Service] != "" {
-		text += "; it refuses what was published: " + g.State.Refused[e.s.Service]
+	for _, m := range e.missing {
+		out.Add("CreditsUnavailable", "Gateway {gateway} holds {credits} of {total} credits but is disconnected from the hosts. "+
+			"Other gateways cannot use them.", m.Gateway, m.Credits, m.Of)
 	}
-	switch {
-	case g.State != nil && g.State.Drifted:
-		text += "; it does not serve what was published under that number: it is sent the whole table, and until it has it nothing that runs is stopped"
-	case g.State != nil && g.State.Drifts > 0:
-		text += fmt.Sprintf("; it was found %s, since the leader began, to serve other routes than were published under their number, and was sent the whole table", times(g.State.Drifts))
+	return out
+}
+
+func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
+	active, saved := tables(g)
+	if g.State == nil {
+		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
+	} else {
+		out.Add("GatewayRoutes", "{gateway} serves {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
+		if why := g.State.Refused[e.s.Service]; why != "" {
+			out.Add("GatewayRejectedRoute", "{gateway} rejected the published route: {error}.", g.Name, why)
+		}
+		if g.State.Drifts > 0 {
+			out.Add("GatewayResynced", "{gateway} was sent the full table after its routes drifted (occurrences: {count}).", g.Name, g.State.Drifts)
+		}
+		if g.State.KeepError != "" {
+			out.Add("GatewayPersistFailed", "{gateway} cannot save its routes: {error}.", g.Name, g.State.KeepError)
+		}
 	}
-	if g.State != nil && g.State.KeepError != "" {
-		text += "; it cannot keep what it serves: " + g.State.KeepError
+	if saved != active {
+		out.Add("GatewaySavedRoutes", "{gateway} has {routes} on disk (table {table}).", g.Name, e.routesAt(saved), saved.Counter)
 	}
 	if g.Behind() {
-		text += fmt.Sprintf("; %s: it is behind, and nobody waits for it", silence(g.Silent))
+		out = append(out, unreachable(g))
 	}
-	return text
+	return out
 }
 
-func times(n int) string {
-	if n == 1 {
-		return "once"
-	}
-	return fmt.Sprintf("%d times", n)
+func unreachable(g service.KnownGateway) alert.Alert {
+	return lastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable; rollouts do not wait for it.", g.Name), g.Silent)
 }
 
-func silence(d time.Duration) string {
-	if d == time.Duration(math.MaxInt64) {
-		return "it was not heard since the leader started"
-	}
-	return "it was not heard for " + d.Round(time.Second).String()
+// lastSeen adds the time since the last contact, unless this leader has had none.
+func lastSeen(a alert.Alert, age time.Duration) alert.Alert {
+	return a.AndIf(age != math.MaxInt64, " Last seen {last_seen} ago.", age)
 }
 
-// held are the tables that the gateway may route by, as last told.
-func held(g service.KnownGateway) (serves, keeps view.Version) {
+// tables returns the route table versions that the gateway last reported.
+func tables(g service.KnownGateway) (active, saved view.Version) {
 	if g.State != nil {
 		return g.State.Serves, g.State.Keeps
 	}
 	return g.Serves, g.Keeps
 }
 
-// byTable is the plan that a table of that version holds, in words.
-func (e *explainer) byTable(v view.Version) string {
+// routesAt formats the service's routes in the given table version.
+func (e *explainer) routesAt(v view.Version) string {
 	switch {
 	case v.Zero():
-		return "no table yet"
+		return "no routes"
 	case e.s.Routes.Value.Withheld:
-		return "its cached route from before the restore, if it has one"
+		return "routes from before the restore"
 	case v.Incarnation != e.w.Incarnation || v.Counter > e.w.Sequence:
-		return fmt.Sprintf("table %s, which this store never published", v)
-	}
-	if e.s.Routes.Exists() && v.Counter >= e.s.Routes.Version {
-		return fmt.Sprintf("%s (table %d)", service.PlanText(e.s.Routes.Value.Plan), v.Counter)
+		return "routes that this store never published"
+	case e.s.Routes.Exists() && v.Counter >= e.s.Routes.Version:
+		return service.PlanText(e.s.Routes.Value.Plan)
 	}
 	for _, p := range e.s.Routes.Value.Earlier {
 		if v.Counter >= p.Sequence {
-			return fmt.Sprintf("%s (table %d)", service.PlanText(p.Plan), v.Counter)
+			return service.PlanText(p.Plan)
 		}
 	}
-	return fmt.Sprintf("nothing of this service (table %d)", v.Counter)
+	return "no routes"
 }
 
-// current says that the gateway serves what is published.
-func (e *explainer) upToDate(g service.KnownGateway) bool {
-	serves, _ := held(g)
-	return serves.Incarnation == e.w.Incarnation && serves.Counter >= e.s.Routes.Version && serves.Counter <= e.w.Sequence &&
-		(g.State == nil || g.State.Refused[e.s.Service] == "" && !g.State.Drifted)
-}
-
-// processes tells of each revision what runs in its slots.
-func (e *explainer) processes() []string {
-	var out []string
-	if !e.Leading {
-		out = append(out, notLeading)
-	}
-	for _, r := range e.s.Revisions {
-		if len(r.Value.Slots)+len(r.Value.Leaving) == 0 {
-			continue
-		}
-		out = append(out, fmt.Sprintf("%s: %d of %s live", r.Value.Name, e.live(r.Value), plural(len(r.Value.Slots), "instance")))
-		for _, slot := range r.Value.Slots {
-			out = append(out, e.slot(r.Value, slot, "")...)
-		}
-		for _, slot := range r.Value.Leaving {
-			out = append(out, e.slot(r.Value, slot, " (leaving)")...)
+func (e *explainer) processes() (out alert.List) {
+	out = e.standbyWarning()
+	for _, doc := range e.s.Revisions {
+		r := doc.Value
+		for i, slot := range slices.Concat(r.Slots, r.Leaving) {
+			if i == 0 {
+				out = append(out, e.liveCount("RevisionInstances", r))
+			}
+			out = append(out, e.slot(r, slot, i >= len(r.Slots))...)
 		}
 	}
 	for _, i := range e.strays() {
-		out = append(out, fmt.Sprintf("%s on %s is %s, and no record asks for it", i.Slot, i.Host, e.w.ProcessState(i)))
-	}
-	if len(out) == 0 {
-		return []string{"nothing runs"}
+		out.Add("StrayProcess", "{slot} on {host} is {state} but belongs to no revision.", i.Slot, i.Host, e.w.ProcessState(i))
 	}
 	return out
+}
+
+func (e *explainer) liveCount(reason alert.Reason, r service.Revision) alert.Alert {
+	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.live(r), len(r.Slots))
+}
+
+func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (out alert.List) {
+	line := func(host string, state any) alert.Alert {
+		return alert.New("Process", "{slot} on {host}", slot.ID, host).AndIf(leaving, " ({slot_state})", "leaving").And(": {state}", state)
+	}
+	h := e.w.Hosts[slot.Host]
+	for _, i := range r.Processes(slot.ID, e.w) {
+		out = append(out, line(i.Host, e.w.ProcessState(i)).
+			AndIf(i.Pid != 0, ", pid {pid}", i.Pid).
+			AndIf(i.Restarts > 0, ", restarts {restarts}", i.Restarts).
+			AndIf(i.Detail != "", ", {detail}", i.Detail).
+			AndIf(i.ExitStatus != "", " ({exit_status})", i.ExitStatus).
+			AndIf(!h.Heard(), "; last reported {last_state} {last_seen} ago", i.State, h.Silent))
+	}
+	switch {
+	case len(out) > 0:
+		return out
+	case !h.Connected || !h.Reported:
+		return alert.List{line(slot.Host, "host-unreachable")}
+	}
+	return alert.List{line(slot.Host, "not-running")}
+}
+
+func (e *explainer) upToDate(g service.KnownGateway) bool {
+	serves, _ := tables(g)
+	return serves.Incarnation == e.w.Incarnation && serves.Counter >= e.s.Routes.Version && serves.Counter <= e.w.Sequence &&
+		(g.State == nil || g.State.Refused[e.s.Service] == "" && !g.State.Drifted)
 }
 
 func (e *explainer) live(r service.Revision) int {
@@ -148,39 +154,6 @@ func (e *explainer) live(r service.Revision) int {
 	return n
 }
 
-func (e *explainer) slot(r service.Revision, slot service.Slot, mark string) []string {
-	h := e.w.Hosts[slot.Host]
-	running := r.Processes(slot.ID, e.w)
-	if len(running) == 0 {
-		why := "its host reports no process"
-		if !h.Connected || !h.Reported {
-			why = "nothing is known: its host is not connected"
-		}
-		return []string{fmt.Sprintf("%s on %s%s: %s", slot.ID, slot.Host, mark, why)}
-	}
-	var out []string
-	for _, i := range running {
-		line := fmt.Sprintf("%s on %s%s: %s", slot.ID, i.Host, mark, e.w.ProcessState(i))
-		if i.Pid != 0 {
-			line += fmt.Sprintf(", pid %d", i.Pid)
-		}
-		if i.Restarts > 0 {
-			line += ", " + plural(i.Restarts, "restart")
-		}
-		for _, detail := range []string{i.Detail, i.ExitStatus} {
-			if detail != "" && !strings.Contains(line, detail) {
-				line += ", " + detail
-			}
-		}
-		if !h.Heard() {
-			line += fmt.Sprintf("; host %s last reported it %s %s ago", i.Host, i.State, h.Silent.Round(time.Second))
-		}
-		out = append(out, line)
-	}
-	return out
-}
-
-// strays are processes whose slot no revision has.
 func (e *explainer) strays() []workload.Instance {
 	var out []workload.Instance
 	for _, i := range e.w.Of[e.s.Service] {

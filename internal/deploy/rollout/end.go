@@ -23,6 +23,7 @@ type End struct {
 	Step       string
 	LastLines  []string
 	RetryAt    time.Time // zero if no retry is scheduled
+	Traffic    []service.CatalogPart
 }
 
 // end says how the generation ended, or nil while it goes on.
@@ -154,14 +155,14 @@ func (f *follower) superseded(r saga.Record) *End {
 // gone is an end after which nothing of the service serves for long.
 func (f *follower) gone(outcome string, r saga.Record, reason string) *End {
 	e := f.ended(outcome, r, reason)
-	e.Serving, e.Deleted = "", true
+	e.Serving, e.Traffic, e.Deleted = "", nil, true
 	return e
 }
 
 func (f *follower) ended(outcome string, r saga.Record, reason string) *End {
 	c := f.catalog.value
 	c.Service = f.service
-	e := &End{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Serving()}
+	e := &End{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Serving(), Traffic: c.Traffic}
 	if outcome == "done" {
 		e.Hint = f.unserved(r)
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
@@ -229,6 +230,7 @@ func newest(known []Revision, state RevisionState) Revision {
 // RollbackChoice is the revision that a rollback goes to, and why.
 type RollbackChoice struct {
 	Revision string
+	Code     alert.Reason
 	// Reason for people, e.g. "it served all traffic until 14:02, before hello-00007".
 	Reason string
 	// Warm says that it runs, so that going back to it is one write.
@@ -253,7 +255,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 	}
 	if older, percent := c.leadBefore(now, revs); percent > 0 {
 		reason := fmt.Sprintf("it serves %s beside %s", percentText(percent), now.Name)
-		return RollbackChoice{Revision: older.Name, Reason: reason, Warm: older.warm(d)}, nil
+		return RollbackChoice{Revision: older.Name, Code: "StillServing", Reason: reason, Warm: older.warm(d)}, nil
 	}
 	for _, e := range c.Earlier {
 		r, ok := find(revs, e.Revision)
@@ -261,7 +263,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 			continue
 		}
 		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), now.Name)
-		return RollbackChoice{Revision: r.Name, Reason: reason, Warm: r.warm(d)}, nil
+		return RollbackChoice{Revision: r.Name, Code: "ServedBefore", Reason: reason, Warm: r.warm(d)}, nil
 	}
 	return RollbackChoice{}, naming.Invalidf("name one by --to; list them by: fairlead rollout history "+d.Service,
 		"no revision that served before %s is known: there is nothing to go back to", now.Name)
@@ -278,14 +280,14 @@ func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoi
 		return RollbackChoice{}, naming.Invalidf("", "revision %s serves all traffic already, and traffic is pinned to it", to)
 	}
 	served := slices.ContainsFunc(c.Earlier, func(e EarlierTraffic) bool { return e.Revision == to }) || c.Serves(to)
-	reason := "it was named"
+	code, reason := alert.Reason("Requested"), "it was named"
 	switch {
 	case r.State == RevisionFailed:
-		reason += ", although its deploy failed: " + cmp.Or(r.Reason, "no reason is known")
+		code, reason = "RequestedFailed", reason+", although its deploy failed: "+cmp.Or(r.Reason, "no reason is known")
 	case !served:
-		reason += ", although it has not served before"
+		code, reason = "RequestedNeverServed", reason+", although it has not served before"
 	}
-	return RollbackChoice{Revision: to, Reason: reason, Warm: r.warm(d)}, nil
+	return RollbackChoice{Revision: to, Code: code, Reason: reason, Warm: r.warm(d)}, nil
 }
 
 // warm says that the revision has what it takes to answer all requests at once.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -101,12 +102,11 @@ func (r Revision) Shed(n int, w *World) Revision {
 	return r
 }
 
-// DrainText says what becomes of what runs on a host that drains; empty when
-// it does not.
-func (w *World) DrainText(host string) string {
+// DrainStatus reports the progress of a drain, or the zero value if the host is not draining.
+func (w *World) DrainStatus(host string) alert.Alert {
 	why := w.Drains(host)
 	if why == "" {
-		return ""
+		return alert.Alert{}
 	}
 	running := map[string]int{} // :: service name → its processes
 	n := 0
@@ -117,15 +117,14 @@ func (w *World) DrainText(host string) string {
 		}
 	}
 	if n == 0 {
-		return why + ": nothing runs there"
+		return alert.New("HostDrained", "No instances remain ({cause}).", why)
 	}
 	var of []string
 	for _, name := range slices.Sorted(maps.Keys(running)) {
-		of = append(of, fmt.Sprintf("%s %d", name, running[name]))
+		of = append(of, fmt.Sprintf("%s=%d", name, running[name]))
 	}
-	what := strings.Join(of, ", ")
 	if err := w.Room(); err != nil {
-		return fmt.Sprintf("%s: what runs there stays (%s), because nothing else can take it: %s", why, what, err)
+		return alert.New("DrainBlocked", "Cannot move instances {instances} ({cause}): {error}.", of, why, err)
 	}
-	return fmt.Sprintf("%s: what runs there moves (%s)", why, what)
+	return alert.New("HostDraining", "Moving instances {instances} ({cause}).", of, why)
 }

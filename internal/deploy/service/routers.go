@@ -29,7 +29,7 @@ func (s *Snapshot) Routers(w *World, h routing.Holding) []routing.Router {
 		if r.Role == roleGateway {
 			continue
 		}
-		x := routing.Router{Role: r.Role, Name: r.Name, Via: r.Via, View: r.Version, Connected: r.Connected, Silent: r.Silent, Away: r.Away}
+		x := routing.Router{Role: r.Role, Name: r.Name, Via: r.Via, View: r.Version, Connected: r.Connected, Silent: r.Silent, Away: r.Away, State: r.State()}
 		x.Stands, x.Until = r.Stands()
 		out = append(out, x)
 	}
@@ -45,7 +45,8 @@ func (s *Snapshot) Standing(w *World, h routing.Holding) routing.Standing {
 }
 
 func (h routeHistory) gateway(g KnownGateway) routing.Router {
-	r := routing.Router{Role: roleGateway, Name: g.Name, Stands: g.stands(h.s)}
+	r := routing.Router{Role: roleGateway, Name: g.Name}
+	r.State, r.Stands = g.stands(h.s)
 	r.Serves, r.Keeps = g.holds()
 	if g.State != nil {
 		r.Connected, r.Silent = g.State.Connected, g.State.Silent
@@ -72,18 +73,18 @@ func (h routeHistory) gateway(g KnownGateway) routing.Router {
 }
 
 // stands says how a gateway stands to what is published of a service.
-func (g KnownGateway) stands(s *Snapshot) string {
+func (g KnownGateway) stands(s *Snapshot) (routing.SyncState, string) {
 	switch serves, _ := g.holds(); {
 	case g.State == nil:
-		return "not heard since control began to lead"
+		return routing.SyncDisconnected, "not heard since control began to lead"
 	case g.drifted():
-		return "serves otherwise than its table's number says"
+		return routing.SyncDrifted, "serves otherwise than its table's number says"
 	case g.State.Refused[s.Service] != "":
-		return "picks otherwise: " + g.State.Refused[s.Service]
+		return routing.SyncRejected, "picks otherwise: " + g.State.Refused[s.Service]
 	case g.Behind():
-		return "behind"
+		return routing.SyncDisconnected, "behind"
 	case serves.Counter < s.Routes.Version:
-		return "has not acknowledged the routes yet"
+		return routing.SyncBehind, "has not acknowledged the routes yet"
 	}
-	return "current"
+	return routing.SyncCurrent, "current"
 }

@@ -40,20 +40,20 @@ func TestTheTableOfWhoMayRouteSaysOfEachByWhatAndUntilWhen(t *testing.T) {
 	}}
 	const settled = "it acknowledges table 20 or later, served and on its disk, or is retired"
 	want := []routing.Router{
-		{Role: "gateway", Name: "g1", Serves: at(20), Keeps: at(20), View: at(7), Connected: true, Stands: "current"},
-		{Role: "gateway", Name: "g2", Serves: at(20), Keeps: at(10), Connected: true, Stands: "current", MayRoute: []string{"s-00001"}, Until: settled},
-		{Role: "gateway", Name: "g3", Serves: at(10), Keeps: at(10), Silent: time.Minute, Stands: "behind", MayRoute: []string{"s-00001"}, Until: settled},
+		{Role: "gateway", Name: "g1", Serves: at(20), Keeps: at(20), View: at(7), Connected: true, State: routing.SyncCurrent, Stands: "current"},
+		{Role: "gateway", Name: "g2", Serves: at(20), Keeps: at(10), Connected: true, State: routing.SyncCurrent, Stands: "current", MayRoute: []string{"s-00001"}, Until: settled},
+		{Role: "gateway", Name: "g3", Serves: at(10), Keeps: at(10), Silent: time.Minute, State: routing.SyncDisconnected, Stands: "behind", MayRoute: []string{"s-00001"}, Until: settled},
 		{
 			Role: "gateway", Name: "g4", Serves: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Keeps: at(20), Connected: true,
-			Stands: "has not acknowledged the routes yet", MayRoute: []string{"anything"}, Until: "it serves and keeps a table of this store, or is retired",
+			State: routing.SyncBehind, Stands: "has not acknowledged the routes yet", MayRoute: []string{"anything"}, Until: "it serves and keeps a table of this store, or is retired",
 		},
-		{Role: "service", Name: "web", View: at(6), Connected: true, Stands: "behind", Until: "it acknowledges the newest view, or 10s have passed"},
-		{Role: "service", Name: "late", View: at(5), Connected: true, Stands: "behind, and nobody waits for it any more"},
-		{Role: "caller", Name: "new", Connected: true, Stands: "has acknowledged no view yet", Until: "it acknowledges the newest view, or 14s have passed"},
-		{Role: "caller", Name: "left", View: at(7), Silent: 5 * time.Second, Stands: "left", Until: "it is back, or 10s have passed"},
-		{Role: "caller", Name: "gone", View: at(7), Silent: time.Minute, Stands: "left, and nobody waits for it"},
-		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, Stands: "picks otherwise: it names no instance"},
-		{Role: "caller", Name: "job", Via: "r1", View: at(7), Connected: true, Stands: "current"},
+		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, Stands: "behind", Until: "it acknowledges the newest view, or 10s have passed"},
+		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, Stands: "behind, and nobody waits for it any more"},
+		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, Stands: "has acknowledged no view yet", Until: "it acknowledges the newest view, or 14s have passed"},
+		{Role: "caller", Name: "left", View: at(7), Silent: 5 * time.Second, State: routing.SyncDisconnected, Stands: "left", Until: "it is back, or 10s have passed"},
+		{Role: "caller", Name: "gone", View: at(7), Silent: time.Minute, State: routing.SyncDisconnected, Stands: "left, and nobody waits for it"},
+		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, Stands: "picks otherwise: it names no instance"},
+		{Role: "caller", Name: "job", Via: "r1", View: at(7), Connected: true, State: routing.SyncCurrent, Stands: "current"},
 	}
 	if d := cmp.Diff(want, s.Routers(w, h)); d != "" {
 		t.Error(d)

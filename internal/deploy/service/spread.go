@@ -1,8 +1,7 @@
 package service
 
 import (
-	"fmt"
-
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -41,20 +40,19 @@ func (r Revision) evener(from Slot, to workload.Host) bool {
 	return hosts[from.Host]-hosts[to.Name] >= 2
 }
 
-// GatheredText says that the revision's slots are not spread as they could be,
-// and what a person can do; empty when they are.
-func (r Revision) GatheredText(w *World) string {
+// SpreadWarnings reports whether the revision's slots could be spread over more hosts.
+func (r Revision) SpreadWarnings(w *World) alert.List {
 	moves := r.Gathered(w)
 	if len(moves) == 0 {
-		return ""
+		return nil
 	}
 	_, hosts := count(r.Slots)
 	rest := r
 	rest.Slots = r.without(moves[:1])
 	to, err := pickHost(rest.Slots, w)
 	if err != nil {
-		return ""
+		return nil
 	}
-	return fmt.Sprintf("%s: %d of %d instances on host %s; %s has room; `fairlead restart %s` spreads them",
-		r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name, r.Service)
+	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
+		"Run `fairlead restart {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
 }

@@ -2,6 +2,7 @@ package service
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 
@@ -49,13 +50,13 @@ func TestWhatHasGatheredIsSaidWithWhatToDo(t *testing.T) {
 	for i := range 3 {
 		r.Slots = append(r.Slots, Slot{ID: workload.SlotID(r.Name, i), Host: "a", Zone: "a"})
 	}
-	if got := r.GatheredText(w); got != "hello: 3 of 3 instances on host a; b has room; `fairlead restart hello` spreads them" {
+	if got := r.SpreadWarnings(w); len(got) != 1 || !maps.Equal(got[0].Details, map[string]string{"service": "hello", "instances": "3", "total": "3", "host": "a", "spare_host": "b"}) {
 		t.Errorf("got %q", got)
 	}
 	full := w.Hosts["b"]
 	full.Refuses = "its disk is full"
 	w.Hosts["b"] = full
-	if got := r.GatheredText(w); got != "" {
+	if got := r.SpreadWarnings(w); got != nil {
 		t.Errorf("where no host has room: %q", got)
 	}
 }

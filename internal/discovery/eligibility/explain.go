@@ -10,6 +10,36 @@ type Account struct {
 	Classes []string // what each class says, one line each: probes, self, outcomes
 	Next    string   // what would change the verdict
 	Blocker Blocker  // the rule that prevents an ejection, if any; Why describes it
+	Ramp    string   // the progress of the weight ramp, if only the ramp is pending
+	Summary Summary
+}
+
+// Summary holds the numbers behind a verdict.
+type Summary struct {
+	// Seconds since the last sample of each class, or -1 if there is none.
+	ProbeAge, SelfAge, OutcomeAge     int64
+	ProbeFailures, Errors, PeerErrors Permille
+	SelfReady                         bool
+	Requests                          uint64
+	Reporters, FailingReporters       int
+}
+
+func (s *State) summary(l *look, now int64) Summary {
+	age := func(at int64) int64 {
+		if at == 0 {
+			return -1
+		}
+		return now - at
+	}
+	out := Summary{
+		ProbeAge: age(s.Probes.Last), SelfAge: age(s.Self.At), OutcomeAge: age(s.Outcomes.Last),
+		ProbeFailures: l.bad, Errors: l.failed, PeerErrors: l.siblings, SelfReady: s.Self.Ready,
+		Requests: uint64(l.count), Reporters: l.reporters.Count(), FailingReporters: l.hurt.Count(),
+	}
+	if l.accumulated {
+		out.Requests = s.Outcomes.Episode.Results
+	}
+	return out
 }
 
 // Explain says why the state is what it is at now.
@@ -28,12 +58,14 @@ func (s *State) Explain(c *Terms, now int64) Account {
 	case blocker != NotBlocked || s.removedByCallers() || s.Rule == FailingProbes:
 		why += s.Outcomes.Episode.sources().Attribution()
 	}
-	return Account{
+	a := Account{
 		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,
 		Why:     why,
 		Classes: []string{s.probesSay(c, &l, now), s.selfSays(c, &l, now), s.callersSay(c, &l, now)},
-		Next:    s.next(c, &l, now),
+		Summary: s.summary(&l, now),
 	}
+	a.Next = s.next(c, &a, now)
+	return a
 }
 
 func (s *State) why(c *Terms, l *look, now int64) string {
@@ -133,11 +165,7 @@ func (s *State) callersSay(c *Terms, l *look, now int64) string {
 	case l.callersSilent:
 		return fmt.Sprintf("outcomes: silent for %d s", now-s.Outcomes.Last) + s.Outcomes.chargedSays(now)
 	}
-	count := uint64(l.count)
-	if l.accumulated {
-		count = s.Outcomes.Episode.Results
-	}
-	line := fmt.Sprintf("outcomes: %s of about %d results failed", percent(l.failed), count)
+	line := fmt.Sprintf("outcomes: %s of about %d results failed", percent(l.failed), s.summary(l, now).Requests)
 	if l.compared {
 		line += fmt.Sprintf(", %s expected by its siblings", percent(l.siblings))
 	} else {
@@ -173,7 +201,8 @@ func (x Charged) Name() string {
 	return "zone " + x.Caller
 }
 
-func (s *State) next(c *Terms, l *look, now int64) string {
+// next describes what would change the verdict, and sets a.Ramp if that is the ramp.
+func (s *State) next(c *Terms, a *Account, now int64) string {
 	switch {
 	case s.Rule == Gone:
 		return "nothing: a new process is a new instance"
@@ -194,7 +223,8 @@ func (s *State) next(c *Terms, l *look, now int64) string {
 	case s.Verdict == Unknown:
 		return "any sample of any class"
 	case !s.Settled(c):
-		return fmt.Sprintf("time: it has %s of its weight, step %d of %d", percent(s.Ramped(c)), s.Step+1, len(c.steps))
+		a.Ramp = fmt.Sprintf("it has %s of its weight, step %d of %d", percent(s.Ramped(c)), s.Step+1, len(c.steps))
+		return "time: " + a.Ramp
 	}
 	line := fmt.Sprintf("out above %s of the looks failing, or %s of its callers' results, %s more than at its siblings",
 		percent(c.OutByProbes), percent(c.OutByOutcomes), percent(c.Worse))

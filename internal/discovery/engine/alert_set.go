@@ -15,7 +15,7 @@ type alertSet struct {
 	active map[alertKey]alert.Alert
 	now    func() time.Time
 	log    *slog.Logger
-	event  func(service, text string) // adds to the service's events
+	event  func(service string, a alert.Alert) // adds to the service's events
 }
 
 type alertKey struct {
@@ -31,7 +31,7 @@ func (s *alertSet) raise(service string, a alert.Alert) {
 	} else {
 		a.Since = s.now().UTC()
 		s.log.Error("alert: "+a.Message, "service", service, "reason", a.Reason)
-		s.event(service, fmt.Sprintf("%s: %s", a.Reason, a.Message))
+		s.event(service, alert.Alert{Reason: a.Reason, Details: a.Details, Message: string(a.Reason) + ": " + a.Message})
 	}
 	s.active[key] = a
 }
@@ -41,7 +41,7 @@ func (s *alertSet) resolve(service string, reason alert.Reason) {
 	if _, ok := s.active[key]; ok {
 		delete(s.active, key)
 		s.log.Info("alert resolved", "service", service, "reason", reason)
-		s.event(service, fmt.Sprintf("%s resolved", reason))
+		s.event(service, alert.New("AlertResolved", "{alert} resolved", reason))
 	}
 }
 

@@ -138,9 +138,9 @@ func (t *term) propagation() {
 }
 
 // event stores an event, unless the service is being deleted.
-func (t *term) event(name, text string) {
+func (t *term) event(name string, a alert.Alert) {
 	if t.lead.Lives(name) {
-		e := event.Event{Service: name, At: t.p.cfg.Now().UTC(), Kind: "alarm", Text: text}
+		e := event.Event{Service: name, At: t.p.cfg.Now().UTC(), Kind: "alarm"}.With(a)
 		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
 		t.records.Post(store.Write{Key: key, Any: true, Body: encode(e)})
 	}

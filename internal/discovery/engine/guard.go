@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -153,11 +152,11 @@ func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []
 		return nil, errcode.New(errcode.Invalid, "a policy with guard.mode hold has a person decide: fairlead policy set "+name+" -f FILE", "nothing waits for a person: the guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
 	}
 	var trips []trip
-	var changes []string
+	var changes []history.FieldChange
 	for _, x := range gt.services[name].trips {
 		s := GuardState{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: x.Group, Zone: x.Zone}}}
 		if d.about(s) {
-			changes = append(changes, fmt.Sprintf("%s in %s %s → %s", x.Group, cmp.Or(x.Zone, "its small zones"), cmp.Or(x.Decision, "undecided"), d.Decision))
+			changes = append(changes, history.FieldChange{Field: x.Group + "/" + x.Zone, Old: string(x.Decision), New: string(d.Decision)})
 			x.Decision, x.By, x.Covers, x.pending = d.Decision, d.By, nil, true
 			decided = append(decided, s)
 		}

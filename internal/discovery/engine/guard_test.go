@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -97,7 +98,7 @@ func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 			t.Fatalf("%d changes, %v", len(docs), err)
 		}
 		var c history.Policy
-		if err := json.Unmarshal(docs[0].Body, &c); err != nil || c.What != "guard" || c.By != "ann" || strings.Join(c.Changes, "") != "s-00001 in z undecided → declined" {
+		if err := json.Unmarshal(docs[0].Body, &c); err != nil || c.What != "guard" || c.By != "ann" || !slices.Equal(c.Changes, []history.FieldChange{{Field: "s-00001/z", New: "declined"}}) {
 			t.Errorf("the change is %+v, %v", c, err)
 		}
 	})

@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -301,15 +300,14 @@ func tellTogether(all []Standing, published *view.Service) {
 	}
 	for i := range all {
 		s := &all[i]
-		ramp, ramps := strings.CutPrefix(s.Account.Next, "time: ")
-		if !ramps || s.Served <= max(s.Weight*s.Ramp/view.FullWeight, 1) {
+		if s.Account.Ramp == "" || s.Served <= max(s.Weight*s.Ramp/view.FullWeight, 1) {
 			continue
 		}
 		why := fmt.Sprintf("all %d are new together", of[s.Revision])
 		if slices.ContainsFunc(published.Marks, func(m view.ZoneMark) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
 			why = "health is disregarded in its zone"
 		}
-		s.Account.Next = fmt.Sprintf("time: whole weight meanwhile, since %s (by the ramp alone %s)", why, ramp)
+		s.Account.Next = fmt.Sprintf("time: whole weight meanwhile, since %s (by the ramp alone %s)", why, s.Account.Ramp)
 	}
 }
 

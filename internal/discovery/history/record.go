@@ -68,11 +68,11 @@ func (r Record) write() store.Write {
 // Policy is a change of what governs a service's health, as it is recorded with
 // the change.
 type Policy struct {
-	Service string    `json:"service"`
-	At      time.Time `json:"at"`
-	By      string    `json:"by,omitempty"`
-	What    string    `json:"what"`    // contract or policy
-	Changes []string  `json:"changes"` // field by field, for people
+	Service string        `json:"service"`
+	At      time.Time     `json:"at"`
+	By      string        `json:"by,omitempty"`
+	What    string        `json:"what"` // contract or policy
+	Changes []FieldChange `json:"changes"`
 	// Before is the contract that was in force until then, as it was declared.
 	Before json.RawMessage `json:"before,omitempty"`
 }
@@ -83,3 +83,10 @@ const (
 	KindPolicy     = "policy"     // a Policy, keyed by SERVICE.ULID
 	KindInstance   = "instance"   // a registry.Instance, keyed by ID
 )
+
+// FieldChange is a changed setting. An empty value means unset.
+type FieldChange struct {
+	Field string `json:"field"`
+	Old   string `json:"old"`
+	New   string `json:"new"`
+}

@@ -141,8 +141,7 @@ func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.
 	return all[max(0, len(all)-limit):], nil
 }
 
-// fieldChanges says field by field what is different.
-func fieldChanges(was, is any) ([]string, error) {
+func fieldChanges(was, is any) ([]history.FieldChange, error) {
 	fields := func(c any) (out map[string]json.RawMessage, err error) { // :: field → as JSON
 		raw, err := json.Marshal(c)
 		if err == nil {
@@ -160,11 +159,11 @@ func fieldChanges(was, is any) ([]string, error) {
 	}
 	both := maps.Clone(before)
 	maps.Copy(both, after)
-	var out []string
+	var out []history.FieldChange
 	for _, field := range slices.Sorted(maps.Keys(both)) {
 		x, y := string(before[field]), string(after[field])
 		if x != y {
-			out = append(out, fmt.Sprintf("%s %s → %s", field, cmp.Or(x, "none"), cmp.Or(y, "none")))
+			out = append(out, history.FieldChange{Field: field, Old: x, New: y})
 		}
 	}
 	return out, nil

@@ -1,13 +1,19 @@
-// Package alert defines the alerts that discovery, deploy and the server raise for operators.
+// Package alert defines the conditions that discovery, deploy and the server report to operators.
 package alert
 
-import "time"
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"strings"
+	"time"
+)
 
 // Reason identifies the kind of an alert, in CamelCase: for example, NoHealthyInstances. Reasons
 // are part of the API. Each package declares the reasons that it raises.
 type Reason string
 
-// Alert is an active condition that needs an operator's attention.
+// Alert is a condition reported to operators: an active alert, a warning or an explanation.
 type Alert struct {
 	Reason Reason
 	// Message gives the condition and the next step. It is for display and must not be parsed.
@@ -16,4 +22,55 @@ type Alert struct {
 	Details map[string]string
 	// Since is when the alert was raised, or zero if unknown.
 	Since time.Time
+}
+
+var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
+
+// New builds an alert from a message template. Each distinct {key} takes the next value, which is
+// also stored in Details under that key.
+func New(reason Reason, template string, values ...any) Alert {
+	return Alert{Reason: reason}.And(template, values...)
+}
+
+// And returns a copy of a with the template appended to its message. Existing keys take no value.
+func (a Alert) And(template string, values ...any) Alert {
+	details := map[string]string{}
+	maps.Copy(details, a.Details)
+	a.Details = details
+	a.Message += placeholder.ReplaceAllStringFunc(template, func(match string) string {
+		key := match[1 : len(match)-1]
+		if _, ok := details[key]; !ok && len(values) > 0 {
+			details[key], values = format(values[0]), values[1:]
+		}
+		return details[key]
+	})
+	return a
+}
+
+// AndIf is like And, but returns a unchanged if ok is false.
+func (a Alert) AndIf(ok bool, template string, values ...any) Alert {
+	if !ok {
+		return a
+	}
+	return a.And(template, values...)
+}
+
+func format(value any) string {
+	switch v := value.(type) {
+	case time.Time:
+		return v.UTC().Format(time.RFC3339)
+	case time.Duration:
+		return v.Round(time.Second).String()
+	case []string:
+		return strings.Join(v, ", ")
+	}
+	return fmt.Sprint(value)
+}
+
+// List is a sequence of alerts.
+type List []Alert
+
+// Add appends the result of New.
+func (l *List) Add(reason Reason, template string, values ...any) {
+	*l = append(*l, New(reason, template, values...))
 }

@@ -1,18 +1,30 @@
 // Package event defines the entries of a service's event log.
 package event
 
-import "time"
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
 
 // Event is one line of a service's history.
 type Event struct {
-	Service    string    `json:"service"`
-	At         time.Time `json:"at"`
-	Generation int32     `json:"generation,omitempty"`
-	Revision   string    `json:"revision,omitempty"`
-	Attempt    int32     `json:"attempt,omitempty"`
-	Kind       string    `json:"kind"` // e.g. "step", "routes", "instance", "needs-operator"
-	Text       string    `json:"text"`
+	Service    string            `json:"service"`
+	At         time.Time         `json:"at"`
+	Generation int32             `json:"generation,omitempty"`
+	Revision   string            `json:"revision,omitempty"`
+	Attempt    int32             `json:"attempt,omitempty"`
+	Kind       string            `json:"kind"` // e.g. "step", "routes", "instance", "needs-operator"
+	Text       string            `json:"text"` // for display only
+	Reason     alert.Reason      `json:"reason"`
+	Details    map[string]string `json:"details,omitempty"`
 }
 
 // KindEvent is the store kind of events. Names have the form SERVICE.ULID.
 const KindEvent = "event"
+
+// With returns e with the reason, details and message of a.
+func (e Event) With(a alert.Alert) Event {
+	e.Reason, e.Details, e.Text = a.Reason, a.Details, a.Message
+	return e
+}

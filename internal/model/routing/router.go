@@ -27,6 +27,7 @@ type Router struct {
 	// Silent is how long nothing was heard; zero of one that is not connected says
 	// that nothing was since control began to lead.
 	Silent time.Duration
+	State  SyncState
 	// Stands says in words how it stands.
 	Stands string
 	// MayRoute are revisions that it may still route to, beside those of the plan

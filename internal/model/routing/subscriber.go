@@ -152,3 +152,31 @@ type GatewayState struct {
 	// Waiting are requests in its queues, as it last said, :: service → how many.
 	Waiting map[string]int
 }
+
+// SyncState compares a router's routes or view with the published version.
+type SyncState int32
+
+// The values match the API's SyncState enum, which documents them.
+const (
+	SyncCurrent SyncState = iota + 1
+	SyncBehind
+	SyncDisconnected
+	SyncRejected
+	SyncDenied
+	SyncDrifted
+)
+
+// State classifies the subscriber.
+func (h ViewHolder) State() SyncState {
+	switch {
+	case h.Refused > 0:
+		return SyncDenied
+	case !h.Connected:
+		return SyncDisconnected
+	case h.Objection != "":
+		return SyncRejected
+	case h.Current:
+		return SyncCurrent
+	}
+	return SyncBehind
+}

@@ -54,6 +54,7 @@ type Error struct {
 	Code    Code
 	Message string
 	Hint    string // empty when there is nothing to advise
+	Reason  string // optional CamelCase refinement of Code
 	cause   error  // what the format wrapped with %w; does not cross the wire
 }
 
@@ -103,7 +104,7 @@ func HintOf(err error) string {
 // find reads err as an Error whose message is err's own, whole.
 func find(err error) *Error {
 	if own, ok := errors.AsType[*Error](err); ok {
-		return &Error{Code: own.Code, Message: err.Error(), Hint: own.Hint, cause: err}
+		return &Error{Code: own.Code, Message: err.Error(), Hint: own.Hint, Reason: own.Reason, cause: err}
 	}
 	if code, ok := errors.AsType[Code](err); ok {
 		return &Error{Code: code, Message: err.Error(), cause: err}
@@ -116,3 +117,9 @@ func find(err error) *Error {
 	}
 	return &Error{Code: Internal, Message: err.Error(), cause: err}
 }
+
+// ReasonRevoked refines Forbidden: the caller's identity is revoked.
+const ReasonRevoked = "IdentityRevoked"
+
+// HasReason reports whether a local or remote error has the given Reason.
+func HasReason(err error, reason string) bool { return err != nil && find(err).Reason == reason }

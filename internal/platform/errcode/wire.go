@@ -3,6 +3,7 @@ package errcode
 import (
 	"context"
 	"errors"
+	"maps"
 
 	"connectrpc.com/connect"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -16,6 +17,7 @@ import (
 const (
 	detailDomain = "fairlead"
 	detailHint   = "hint"
+	detailReason = "reason"
 )
 
 // ToConnect maps err for a Connect handler. A nil err stays nil.
@@ -60,9 +62,8 @@ func FromGRPC(err error) error { return FromConnect(err) }
 
 func (e *Error) info() *errdetails.ErrorInfo {
 	info := &errdetails.ErrorInfo{Reason: string(e.Code), Domain: detailDomain}
-	if e.Hint != "" {
-		info.Metadata = map[string]string{detailHint: e.Hint}
-	}
+	info.Metadata = map[string]string{detailHint: e.Hint, detailReason: e.Reason}
+	maps.DeleteFunc(info.Metadata, func(_, v string) bool { return v == "" })
 	return info
 }
 
@@ -157,6 +158,7 @@ func (e *Error) readDetail(v any) {
 		return
 	}
 	e.Code, e.Hint = Code(info.GetReason()), info.GetMetadata()[detailHint]
+	e.Reason = info.GetMetadata()[detailReason]
 }
 
 // wireCause keeps errors.Is(err, context.Canceled) true across the wire.

@@ -12,6 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -113,7 +114,7 @@ func (a *adminAPI) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoR
 	g := a.store.Guarantee()
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
 		Version: a.version, Incarnation: a.store.Incarnation(), Epoch: a.leader.Epoch().String(), Leading: a.leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alarms: slices.Concat(a.leader.Alarms(""), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
+		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsTo(a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
 	}), nil
 }
 
@@ -190,7 +191,7 @@ func (a *adminAPI) DrainHost(ctx context.Context, req *connect.Request[fairleadv
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.DrainHostResponse{Detail: w.DrainText(name)}), nil
+	return connect.NewResponse(&fairleadv1.DrainHostResponse{Detail: conditionTo(w.DrainStatus(name))}), nil
 }
 
 // UndrainHost lets instances be placed on a host again; nothing is moved back.
@@ -231,16 +232,14 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	for _, c := range catalogs {
 		of[c.Service] = c
 	}
-	out.Notes = gathered(revisions, of, w)
+	out.Notes = placementWarnings(revisions, of, w)
 	return connect.NewResponse(out), nil
 }
 
-// gathered says which serving revisions are not spread as they could be.
-func gathered(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) []string {
-	var out []string
+func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
-		if text := r.GatheredText(w); text != "" && catalogs[r.Service].Referenced(r.Name) {
-			out = append(out, text)
+		if catalogs[r.Service].Referenced(r.Name) {
+			out = append(out, conditionsTo(r.SpreadWarnings(w))...)
 		}
 	}
 	return out
@@ -250,7 +249,7 @@ func hostTo(h workload.Host, w *service.World) *fairleadv1.HostStatus {
 	s := w.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, Silent: durationpb.New(s.Silent),
-		Detail: w.DrainText(h.Name), FreeBytes: s.Free, Refuses: s.Refuses,
+		Detail: conditionTo(w.DrainStatus(h.Name)), FreeBytes: s.Free, Refuses: s.Refuses,
 	}
 	for _, i := range s.Instances {
 		if i.State != workload.InstanceExited {
@@ -259,9 +258,9 @@ func hostTo(h workload.Host, w *service.World) *fairleadv1.HostStatus {
 	}
 	switch {
 	case w.Revoked[h.Name]:
-		out.State, out.Detail = "revoked", service.RevokedHostAdvice(h.Name)
+		out.State, out.Detail = "revoked", conditionTo(alert.New("HostRevoked", service.RevokedHostAdvice("{host}"), h.Name))
 	case s.Left:
-		out.State, out.Detail = "left", ""
+		out.State, out.Detail = "left", nil
 	case s.Leaving:
 		out.State = "leaving"
 	case h.Draining:

@@ -174,11 +174,11 @@ func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
 func (w *world) drains(before *fairleadv1.HostStatus) {
 	t := w.t
 	t.Helper()
-	if before.State != "" || before.Detail != "" {
+	if before.State != "" || before.Detail != nil {
 		t.Errorf("before it drains: %v", before)
 	}
 	d, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "h1"}))
-	if err != nil || !strings.Contains(d.Msg.Detail, "stays") || !strings.Contains(d.Msg.Detail, "host h1: it is drained") {
+	if err != nil || d.Msg.Detail.GetReason() != "DrainBlocked" || !strings.Contains(d.Msg.Detail.Details["error"], "h1") {
 		t.Errorf("where nothing else can take what runs there: %v, %v", d, err)
 	}
 	w.mu.Lock()
@@ -186,7 +186,7 @@ func (w *world) drains(before *fairleadv1.HostStatus) {
 	w.mu.Unlock()
 	w.put(service.KindHost, "h2", workload.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
-	if err != nil || h.Msg.Hosts[0].State != "draining" || !strings.Contains(h.Msg.Hosts[0].Detail, "moves") || h.Msg.Hosts[1].FreeBytes != 5<<30 {
+	if err != nil || h.Msg.Hosts[0].State != "draining" || h.Msg.Hosts[0].Detail.GetReason() != "HostDraining" || h.Msg.Hosts[1].FreeBytes != 5<<30 {
 		t.Errorf("while it drains: %v, %v", h, err)
 	}
 	if _, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "nobody"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {

@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -45,8 +46,9 @@ type Logs interface {
 type Leader interface {
 	Leading() bool
 	Epoch() view.Epoch
-	// Alarms in force for the service; for the installation when it is empty.
-	Alarms(service string) []string
+	// Alerts returns the alerts that concern the whole cluster.
+	Alerts() []alert.Alert
+	ServiceAlerts(service string) []alert.Alert
 	// RetryAt is when a saga that waits is tried again, by the leader's own
 	// clock, which began anew with it; zero where it waits for nothing.
 	RetryAt(saga string) time.Time

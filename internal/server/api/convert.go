@@ -2,6 +2,7 @@ package api
 
 import (
 	"encoding/json"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -12,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
@@ -83,10 +85,25 @@ func viewHolders(views Views, name string) (published string, out []*fairleadv1.
 	return views.Published(name).String(), out
 }
 
-// stops of a service that wait for callers, in words.
-func stops(leader Leader, name string) (out []string) {
+func stops(leader Leader, name string) (out []*fairleadv1.PendingStop) {
 	for _, w := range leader.Stops(name) {
-		out = append(out, w.Text())
+		out = append(out, &fairleadv1.PendingStop{
+			Instances: w.Instances, Clients: int32(w.For.Callers), ClientNames: w.For.Named, Deadline: timestamp(w.Until), Message: w.Text(),
+		})
+	}
+	return out
+}
+
+func conditionTo(a alert.Alert) *fairleadv1.Condition {
+	if a.Reason == "" {
+		return nil
+	}
+	return &fairleadv1.Condition{Reason: string(a.Reason), Details: a.Details, Since: timestamp(a.Since), Message: a.Message}
+}
+
+func conditionsTo(lists ...[]alert.Alert) (out []*fairleadv1.Condition) {
+	for _, a := range slices.Concat(lists...) {
+		out = append(out, conditionTo(a))
 	}
 	return out
 }

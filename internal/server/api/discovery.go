@@ -105,7 +105,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	s := all[i]
 	out := &fairleadv1.ExplainInstanceResponse{
 		Service: name, Instance: standingTo(s, w), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
-		RequestStats: requestStatsTo(s.Stats),
+		RequestStats: requestStatsTo(s.Stats), EvidenceSummary: evidenceTo(s.Account.Summary),
 	}
 	out.View, out.ViewHolders = viewHolders(a.views, name)
 	out.Guards = guardsTo(a.discovery.Guards(name))
@@ -135,8 +135,11 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 			return nil, err
 		}
 		for _, c := range changes {
-			out.Policies = append(out.Policies,
-				&fairleadv1.PolicyChange{At: timestamp(c.At), By: c.By, What: c.What, Changes: c.Changes})
+			p := &fairleadv1.PolicyChange{At: timestamp(c.At), By: c.By, What: c.What}
+			for _, f := range c.Changes {
+				p.Changes = append(p.Changes, &fairleadv1.FieldChange{Field: f.Field, Old: f.Old, New: f.New})
+			}
+			out.Policies = append(out.Policies, p)
 		}
 	}
 	return connect.NewResponse(out), nil
@@ -278,5 +281,19 @@ func transitionTo(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
 		At: timestamp(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
 		Weight: float64(r.Weight) / 1000, Why: r.Why, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,
+	}
+}
+
+func evidenceTo(s eligibility.Summary) *fairleadv1.EvidenceSummary {
+	age := func(seconds int64) *durationpb.Duration {
+		if seconds < 0 {
+			return nil
+		}
+		return &durationpb.Duration{Seconds: seconds}
+	}
+	return &fairleadv1.EvidenceSummary{
+		ProbeAge: age(s.ProbeAge), ProbeFailureRatio: float64(s.ProbeFailures) / 1000, SelfReportAge: age(s.SelfAge), SelfReady: s.SelfReady,
+		OutcomeAge: age(s.OutcomeAge), Requests: s.Requests, ErrorRatio: float64(s.Errors) / 1000, PeerErrorRatio: float64(s.PeerErrors) / 1000,
+		Reporters: int32(s.Reporters), FailingReporters: int32(s.FailingReporters),
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 )
@@ -18,7 +19,7 @@ import (
 type Drills interface {
 	// Prepare says how many are connected, and who would not route as they should
 	// without control; an error, why none may begin.
-	Prepare(length time.Duration) (parties int, doubts []string, err error)
+	Prepare(length time.Duration) (parties int, doubts alert.List, err error)
 	// Start keeps control away for so long.
 	Start(ctx context.Context, length time.Duration) error
 	// Last drill of this control, when it began and how long it has taken; nil is none.
@@ -44,7 +45,7 @@ func (a *discoveryAPI) PrepareDrill(_ context.Context, req *connect.Request[fair
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.PrepareDrillResponse{Length: durationpb.New(length), Parties: int32(parties), Doubts: doubts}), nil
+	return connect.NewResponse(&fairleadv1.PrepareDrillResponse{Length: durationpb.New(length), Parties: int32(parties), Doubts: conditionsTo(doubts)}), nil
 }
 
 // StartDrill keeps control away for a while.
@@ -90,7 +91,7 @@ func (a *discoveryAPI) drill() *fairleadv1.Drill {
 		return nil
 	}
 	out := &fairleadv1.Drill{
-		Id: d.ID, State: string(d.State), At: timestamp(at), Length: durationpb.New(d.Length), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Parties: int32(len(d.Parties)), Doubts: d.Doubts,
+		Id: d.ID, State: string(d.State), At: timestamp(at), Length: durationpb.New(d.Length), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Parties: int32(len(d.Parties)), Doubts: conditionsTo(d.Doubts),
 	}
 	for _, p := range d.Parties {
 		if p.Back {
@@ -111,13 +112,13 @@ func (a *discoveryAPI) drill() *fairleadv1.Drill {
 	for _, r := range d.Routers[:min(len(d.Routers), mostParties)] {
 		out.Routers = append(out.Routers, &fairleadv1.DrillRouter{
 			Role: r.Role, Name: r.Name, Before: int32(r.Before), After: int32(r.After), Services: int32(r.Services), Current: int32(r.Current),
-			Serves: r.Serves.String(), Silent: durationpb.New(r.Silent), Against: r.Against,
+			Serves: r.Serves.String(), Silent: durationpb.New(r.Silent), Against: conditionsTo(r.Against),
 		})
 	}
 	if d.State == drill.Over {
 		v := d.Verdict()
 		out.Verdict = &fairleadv1.DrillVerdict{
-			Held: v.Held, Against: v.Against, Notes: v.Notes, Calls: v.Calls, Failed: v.Failed, Unroutable: v.Unroutable,
+			Held: v.Held, Against: conditionsTo(v.Against), Notes: conditionsTo(v.Notes), Calls: v.Calls, Failed: v.Failed, Unroutable: v.Unroutable,
 			Oldest: durationpb.New(v.Oldest), Returned: durationpb.New(v.Returned),
 			Asked: int32(v.Asked), Silent: durationpb.New(v.Silent),
 		}

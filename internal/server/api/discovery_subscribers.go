@@ -55,7 +55,7 @@ func (a *discoveryAPI) tables() map[string]string {
 func subscriberTo(r routing.ViewHolder) *fairleadv1.SubscriberRow {
 	stands, until := r.Stands()
 	return &fairleadv1.SubscriberRow{
-		Stands: stands, Until: until,
+		State: fairleadv1.SyncState(r.State()), Stands: stands, Until: until,
 		Role: r.Role, Name: r.Name, Via: r.Via, Library: r.Library, Version: r.Version.String(), Current: r.Current, Connected: r.Connected,
 		Behind: wire.DurationProto(r.Behind), Silent: durationpb.New(r.Silent), Objection: r.Objection,
 		Refused: wire.DurationProto(r.Refused),
@@ -127,7 +127,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fai
 func routerTo(r routing.Router) *fairleadv1.Router {
 	out := &fairleadv1.Router{
 		Role: r.Role, Name: r.Name, Via: r.Via, Serves: r.Serves.String(), Keeps: r.Keeps.String(), View: r.View.String(), Connected: r.Connected,
-		Stands: r.Stands, MayRoute: r.MayRoute, Until: r.Until,
+		State: fairleadv1.SyncState(r.State), Stands: r.Stands, MayRoute: r.MayRoute, Until: r.Until,
 	}
 	if r.Connected || r.Silent > 0 && r.Silent < math.MaxInt64 {
 		out.Silent = durationpb.New(r.Silent)

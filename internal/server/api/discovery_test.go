@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -147,7 +148,7 @@ func TestThatAProfileDoesNotFitIsInTheExplanationOfTheServiceAndOfItsInstances(t
 		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Findings = []string{"the profile names probes"}
 		w.seeing(&believed{observing: true, standings: []engine.Standing{s}, misfits: []engine.Misfit{{Class: "probes", Text: "the profile names probes"}}})
-		w.explains("hello", "to do: the profile names probes")
+		w.explains("hello", "actions: CapabilityMismatch")
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
 			t.Errorf("of the instance: %v, %v", r, err)
@@ -264,7 +265,7 @@ func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		b := &believed{observing: true, standings: []engine.Standing{standingOf("i1", view.Degraded, eligibility.FailingSome, 400)}}
 		w.seeing(b)
-		w.alarms = []string{"callers of zone b fail everywhere", "a person must decide"}
+		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "a person must decide"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
 		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []workload.Instance{
@@ -272,11 +273,8 @@ func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
 			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive},
 		}}}
 		s := w.status()
-		if want := []string{"disk is nearly full", "callers of zone b fail everywhere"}; !slices.Equal(s.GetAlarms(), want) {
-			t.Errorf("alarms are %q, want %q: what is said as its own line is not said twice", s.GetAlarms(), want)
-		}
-		if s.GetNeedsOperator() != "a person must decide" {
-			t.Errorf("needs operator: %q", s.GetNeedsOperator())
+		if a := s.GetAlerts(); len(a) != 3 || a[0].Reason != "StoreFull" || a[1].Reason != "ClientsFailing" || a[2].Reason != "NeedsOperator" {
+			t.Errorf("alerts = %v", a)
 		}
 		verdicts := map[string]string{}
 		for _, i := range s.GetInstances() {

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"cmp"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -22,10 +24,10 @@ func (w *world) explained(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	lines := []string{r.Msg.GetSummary()}
+	lines := []string{r.Msg.GetSummary().GetReason()}
 	for _, s := range r.Msg.GetSections() {
 		for _, l := range s.GetLines() {
-			lines = append(lines, s.GetTitle()+": "+l)
+			lines = append(lines, s.GetTitle()+": "+l.GetReason()+" "+fmt.Sprint(l.GetDetails()))
 		}
 	}
 	return strings.Join(lines, "\n"), nil
@@ -60,12 +62,10 @@ func TestAnExplanationIsMadeOfTheRecordsAndOfWhatIsSeen(t *testing.T) {
 			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: workload.InstanceLive, Pid: 42},
 		}}}
 		w.explains("hello",
-			"desired: generation 2, by ann", "catalog: generation 2 is applied; hello-00002 serves all traffic",
-			"gateways: gw-1 serves 100% to hello-00002", "gw-2 has never said what it serves; it was not heard since the leader started",
-			"processes: hello-00002.0 on h1: live, pid 42",
-			"revisions: hello-00001 (serving): kept: it led the traffic just before and is kept warm until",
-			"to do: if gateway gw-2 does not come back: fairlead gateways retire gw-2",
-			"to do: alarm of the installation: disk is nearly full",
+			"desired: DesiredState", "by:ann", "catalog: Applied map[generation:2", "traffic:hello-00002=100",
+			"gateways: GatewayRoutes map[gateway:gw-1", "gateways: GatewayUnreachable map[gateway:gw-2]",
+			"processes: Process map[host:h1 pid:42 slot:hello-00002.0 state:live]", "revisions: Warm map[revision:hello-00001",
+			"actions: RetireGateway map[gateway:gw-2]", "actions: StoreFull",
 		)
 	})
 }
@@ -76,9 +76,16 @@ func TestWhatCannotBeReadOrOnlyAGatewayRemembersIsExplainedAllTheSame(t *testing
 		if _, err := w.st.Apply(w.ctx, store.Apply{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Any: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
 			t.Fatal(err)
 		}
-		w.explains("hello", "it needs an operator", "catalog: catalog hello (version")
+		w.explains("hello", "NeedsOperator", "catalog: UnreadableRecord")
 		w.gateways = []routing.GatewayState{{Name: "gw", Silent: time.Second, Orphaned: []string{"lost"}, Refused: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
-		w.explains("lost", "this store does not know it, and gateway gw serves it", "fairlead delete lost")
+		w.explains("lost", "OrphanedService map[gateway:gw service:lost]")
 	})
+}
+
+func fieldChanges(p *fairleadv1.PolicyChange) (out []string) {
+	for _, f := range p.GetChanges() {
+		out = append(out, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
+	}
+	return out
 }

@@ -53,7 +53,7 @@ func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryName
 		}
 		var lines []string
 		for _, p := range resp.Msg.GetPolicies() {
-			lines = append(lines, fmt.Sprint(p.GetBy(), " ", p.GetWhat(), " ", strings.Join(p.GetChanges(), "; ")))
+			lines = append(lines, fmt.Sprint(p.GetBy(), " ", p.GetWhat(), " ", strings.Join(fieldChanges(p), "; ")))
 		}
 		want := `ann policy guard {"fraction":0.5,"mode":"serve-all"} → {"fraction":0.5,"mode":"honour"}
 ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode":"honour"} → {"fraction":0.5,"mode":"serve-all"}; owner none → "greeters"; ramp none → {"seconds":0}`

@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -11,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -71,13 +71,12 @@ func instanceHealth(s engine.Standing) service.InstanceHealth {
 }
 
 // healthAlerts derives a service's alerts from its health, so they last as long as their cause.
-func healthAlerts(h service.Health) []string {
-	if h.Unreachable == 0 {
-		return nil
+func healthAlerts(h service.Health) (out alert.List) {
+	if h.Unreachable > 0 {
+		out.Add("InstancesUnsupervised", "Host unreachable: {unreachable} of {total} instances are unsupervised. Run `fairlead hosts`.",
+			h.Unreachable, h.Desired())
 	}
-	return []string{fmt.Sprintf(
-		"host unreachable: %d of %d instances are unsupervised. Run `fairlead hosts`.",
-		h.Unreachable, h.Desired())}
+	return out
 }
 
 var healthStates = map[service.HealthState]fairleadv1.HealthState{

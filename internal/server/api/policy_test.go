@@ -35,7 +35,7 @@ func TestAChangeOfTheContractIsInTheHistoryWithWhatItChanged(t *testing.T) {
 		}
 		var got []string
 		for _, p := range resp.Msg.GetPolicies() {
-			got = append(got, fmt.Sprint(p.GetBy(), " ", p.GetWhat(), " ", p.GetChanges()))
+			got = append(got, fmt.Sprint(p.GetBy(), " ", p.GetWhat(), " ", fieldChanges(p)))
 		}
 		if s := strings.Join(got, "\n"); s != "ann contract [ramp 60 → 120]\nann contract [halfLife 5 → 4]" {
 			t.Errorf("the history is\n%s", s)

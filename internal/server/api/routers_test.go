@@ -22,12 +22,11 @@ func TestAStopThatWaitsForCallersNamesThemAndWhenItGoesOn(t *testing.T) {
 		stop.For.Add(1, func() string { return "service/payments" })
 		stop.For.Add(2, func() string { return "2 at relay/r1" })
 		w.stops = []service.StopWait{stop}
-		const want = "the stop of 2 instances (the service is deleted) waits for 3 callers (service/payments, 2 at relay/r1); it goes on at 12:03:10"
-		if got := w.status().Stops; !slices.Equal(got, []string{want}) {
+		if got := w.status().Stops; len(got) != 1 || got[0].Clients != 3 || !slices.Equal(got[0].Instances, stop.Instances) || !got[0].Deadline.AsTime().Equal(stop.Until) {
 			t.Errorf("status says %q", got)
 		}
 		r, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))
-		if err != nil || !strings.Contains(r.Msg.String(), want) {
+		if err != nil || !strings.Contains(r.Msg.String(), "StopPending") {
 			t.Errorf("explain says %v, %v", r, err)
 		}
 	})

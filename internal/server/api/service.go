@@ -127,6 +127,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 	for _, e := range events[max(0, len(events)-limit):] {
 		out.Events = append(out.Events, &fairleadv1.Event{
 			At: timestamp(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
+			Reason: string(e.Reason), Details: e.Details,
 		})
 	}
 	return connect.NewResponse(out), nil

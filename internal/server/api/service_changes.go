@@ -61,7 +61,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 		if e := p.End; e != nil {
 			out.Ended = &fairleadv1.DeploymentEnd{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
-				Hint: e.Hint, Serving: e.Serving, Step: e.Step, LastLines: e.LastLines,
+				Hint: e.Hint, Serving: e.Serving, Traffic: trafficTo(e.Traffic), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: timestamp(e.RetryAt),
 			}
 			if !e.Deleted {
@@ -99,7 +99,7 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *connect.Request[f
 		To: m.GetTo(), ExpectedRevision: m.GetExpectedRevision(), DryRun: m.GetDryRun(),
 	})
 	return respond(&fairleadv1.RollbackServiceResponse{
-		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, Warm: choice.Warm,
+		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code), Warm: choice.Warm,
 	}, err)
 }
 

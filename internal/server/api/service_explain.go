@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
 // ExplainService says what each record and each part of the world says, where
@@ -30,43 +30,40 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		s.Sagas[i].Value.RetryAt = rollout.NextRetry(s.Sagas[i].Value, a.leader)
 	}
 	health := a.health.snapshotHealth(s, w)
-	needs := a.leader.Alarms(name)
-	if named := s.Catalog.Value.NeedsOperator; named != "" && !slices.Contains(needs, named) {
-		needs = append(needs, named)
-	}
 	r := explain.Explain(explain.Facts{
-		Snapshot: s, World: w, Leading: a.leader.Leading(), NeedsOperator: needs, Alarms: a.leader.Alarms(""), Stops: stops(a.leader, name), Refused: a.refusedNamed(ctx, name), Now: time.Now(),
-		Health: health, Findings: append(healthAlerts(health), a.findings(name)...),
+		Snapshot: s, World: w, Health: health, Leading: a.leader.Leading(), Stops: a.leader.Stops(name), Now: time.Now(),
+		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), DeniedClients: a.deniedClients(ctx, name),
+		Findings: slices.Concat(healthAlerts(health), a.findings(name), a.leader.Alerts()),
 	})
-	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: r.Summary, Health: healthTo(health)}
+	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionTo(r.Summary), Health: healthTo(health)}
 	for _, section := range r.Sections {
-		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: section.Lines})
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsTo(section.Lines)})
 	}
 	return connect.NewResponse(out), nil
 }
 
 // findings on how a service's instances are seen.
-func (a *serviceAPI) findings(name string) (lines []string) {
+func (a *serviceAPI) findings(name string) (lines alert.List) {
 	for _, m := range a.discovery.Misfits(name) {
-		lines = append(lines, m.Text)
+		lines.Add("CapabilityMismatch", "Health profile mismatch ({class}): {cause}", m.Class, m.Text)
 	}
 	return append(lines, a.outlierFindings(name)...)
 }
 
-// refusedNamed says of those how they stand, in words.
-func (a *serviceAPI) refusedNamed(ctx context.Context, name string) (out []string) {
+// deniedClients lists clients that the policy denies but that still have a view.
+func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.List) {
 	n := int32(a.views.Refused(name))
 	if n == 0 {
 		return nil
 	}
 	for _, r := range a.views.Holding(ctx, name, 0).Rows {
 		if r.Refused > 0 && r.Connected && len(out) < lateNamed {
-			words, _ := r.Stands()
-			out = append(out, fmt.Sprintf("%s/%s is %s: the policy wins for what is new, what it holds until its process ends or the policy allows it", r.Role, r.Name, words))
+			out.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached view until it exits.",
+				r.Role, r.Name, r.Refused)
 		}
 	}
 	if more := int(n) - len(out); more > 0 {
-		out = append(out, fmt.Sprintf("%d callers more are refused by policy and may still pick by what they hold: fairlead clients list %s", more, name))
+		out.Add("MoreClientsDenied", "{count} more clients are denied by policy. Run `fairlead clients list {service}`.", more, name)
 	}
 	return out
 }
@@ -75,16 +72,16 @@ const maxOutlierFindings = 10
 
 // outlierFindings lists the instances that failed requests ejected, and those whose ejection a rule
 // blocks.
-func (a *serviceAPI) outlierFindings(service string) (lines []string) {
+func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
 	instances, _ := a.discovery.Standings(service)
 	for _, x := range instances {
 		if x.Rule == eligibility.FailingCallers || x.Account.Blocker != eligibility.NotBlocked {
-			lines = append(lines, fmt.Sprintf("instance %s is %s: %s", x.ID, x.Verdict, x.Account.Why))
+			lines.Add("InstanceFailing", "Instance {instance} is {verdict} ({rule}): {cause}", x.ID, x.Verdict, x.Rule, x.Account.Why)
 		}
 	}
 	if more := len(lines) - maxOutlierFindings; more > 0 {
 		lines = append(lines[:maxOutlierFindings],
-			fmt.Sprintf("%d more instances have failing requests. Run `fairlead instances %s`.", more, service))
+			alert.New("MoreInstancesFailing", "{count} more instances have failing requests. Run `fairlead instances {service}`.", more, service))
 	}
 	return lines
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -38,17 +39,13 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		ObservedGeneration: catalog.ObservedGeneration,
 		Url:                a.url(naming.LocalHost(name)),
 		Deleting:           d.Deleted,
-		NeedsOperator:      catalog.NeedsOperator,
 		HostNames:          d.HostsOf(),
-		Alarms:             a.alarms(name, catalog.NeedsOperator),
 		Paused:             d.Paused,
 		WantedTraffic:      targetsTo(d.Traffic),
-		Pinned:             d.Pinned(),
+		Pinned:             d.Pinned() != "",
 		Warm:               catalog.Warm,
 		WarmUntil:          timestamp(catalog.WarmUntil),
-	}
-	for _, p := range catalog.Traffic {
-		out.Traffic = append(out.Traffic, &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag})
+		Traffic:            trafficTo(catalog.Traffic),
 	}
 	w, err := a.state.World(ctx)
 	if err != nil {
@@ -66,9 +63,10 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		return nil, err
 	}
 	health := a.health.deployedHealth(catalog, routes, revisions, w)
-	out.Health, out.Alarms = healthTo(health), append(healthAlerts(health), out.Alarms...)
+	out.Health = healthTo(health)
+	out.Alerts = conditionsTo(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
 	out.Revisions = revisionsTo(revisions)
-	out.Notes = gathered(revisions, map[string]service.Catalog{name: catalog}, w)
+	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, w)
 	out.Instances = a.instances(name, revisions, w)
 	out.Missing = missingTo(service.MissingCredits(w.Of[name], revisions, w))
 	out.View, out.ViewHolders = viewHolders(a.views, name)
@@ -94,11 +92,14 @@ func missingTo(all []service.Missing) (out []*fairleadv1.MissingCredits) {
 	return out
 }
 
-// alarms are the installation's and the service's own, but for what is said
-// beside them.
-func (a *serviceAPI) alarms(name, said string) []string {
-	own := slices.DeleteFunc(slices.Clone(a.leader.Alarms(name)), func(text string) bool { return text == said })
-	return append(a.leader.Alarms(""), own...)
+// serviceAlerts adds the stored NeedsOperator alert if the leader has not raised it.
+func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
+	const reason = "NeedsOperator"
+	out := a.leader.ServiceAlerts(name)
+	if c.NeedsOperator != "" && !slices.ContainsFunc(out, func(x alert.Alert) bool { return x.Reason == reason }) {
+		out = append(out, alert.Alert{Reason: reason, Message: c.NeedsOperator, Details: map[string]string{"service": name}})
+	}
+	return out
 }
 
 func revisionsTo(all []service.Revision) []*fairleadv1.RevisionStatus {
@@ -252,6 +253,13 @@ func (a *serviceAPI) eligibility(name string) map[string]string {
 	all, _ := a.health.standings(name)
 	for _, s := range all {
 		out[s.ID] = string(s.Verdict)
+	}
+	return out
+}
+
+func trafficTo(parts []service.CatalogPart) (out []*fairleadv1.TrafficStatus) {
+	for _, p := range parts {
+		out = append(out, &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag})
 	}
 	return out
 }

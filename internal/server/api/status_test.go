@@ -67,8 +67,8 @@ func TestStatusSaysWhatIsWantedTruePublishedAndRunning(t *testing.T) {
 		if s.Deployment.GetState() != "done" || s.Deployment.GetRevision() != "hello-00001" || s.Deployment.GetAttempt() != 1 {
 			t.Errorf("deployment %v", s.Deployment)
 		}
-		if len(s.Alarms) != 1 {
-			t.Errorf("alarms %v", s.Alarms)
+		if len(s.Alerts) != 1 {
+			t.Errorf("alarms %v", s.Alerts)
 		}
 	})
 }

@@ -251,8 +251,8 @@ func TestADeployWhileTrafficIsPinnedSaysThatItGotNoneAndHowToMoveIt(t *testing.T
 		if p.end.Outcome != "done" || p.end.Hint != want {
 			t.Errorf("ended %v", p.end)
 		}
-		if s := w.status(); s.Pinned != "100% hello-00002" || targetsText(s.WantedTraffic) != "hello-00002 100 " {
-			t.Errorf("status says %q, %v", s.Pinned, s.WantedTraffic)
+		if s := w.status(); !s.Pinned || targetsText(s.WantedTraffic) != "hello-00002 100 " {
+			t.Errorf("status says %v, %v", s.Pinned, s.WantedTraffic)
 		}
 	})
 }
@@ -260,7 +260,7 @@ func TestADeployWhileTrafficIsPinnedSaysThatItGotNoneAndHowToMoveIt(t *testing.T
 func TestStatusNamesTheRevisionThatIsKeptWarm(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.twoRevisions()
-		if s := w.status(); s.Warm != "hello-00001" || s.WarmUntil.AsTime().Unix() != 7000 || s.Pinned != "" || s.Paused {
+		if s := w.status(); s.Warm != "hello-00001" || s.WarmUntil.AsTime().Unix() != 7000 || s.Pinned || s.Paused {
 			t.Errorf("status %v", s)
 		}
 	})

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -72,7 +73,7 @@ type world struct {
 	retired  []string
 	stops    []service.StopWait
 	retryAt  time.Time
-	alarms   []string // of each service
+	alerts   []alert.Alert // of each service
 	lines    []service.LogLine
 }
 
@@ -130,17 +131,13 @@ func (w *world) Logs(_ context.Context, q service.LogQuery, emit func([]service.
 	return emit(w.lines)
 }
 
-func (w *world) AssessHosts(*service.World)      {}
-func (w *world) Leading() bool                   { return true }
-func (w *world) Epoch() view.Epoch               { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
-func (w *world) RetryAt(string) time.Time        { return w.retryAt }
-func (w *world) Stops(string) []service.StopWait { return w.stops }
-func (w *world) Alarms(s string) []string {
-	if s == "" {
-		return []string{"disk is nearly full"}
-	}
-	return w.alarms
-}
+func (w *world) AssessHosts(*service.World)         {}
+func (w *world) Leading() bool                      { return true }
+func (w *world) Epoch() view.Epoch                  { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
+func (w *world) RetryAt(string) time.Time           { return w.retryAt }
+func (w *world) Stops(string) []service.StopWait    { return w.stops }
+func (w *world) Alerts() []alert.Alert              { return []alert.Alert{{Reason: "StoreFull"}} }
+func (w *world) ServiceAlerts(string) []alert.Alert { return w.alerts }
 
 func (w *world) RetireGateway(_ context.Context, name string, _ ...store.Write) error {
 	w.retired = append(w.retired, name)

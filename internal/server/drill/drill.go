@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
@@ -84,14 +85,14 @@ type Drill struct {
 	// Floor is the configured admission floor, which determines how long reconnecting may take.
 	Floor admission.Floor `json:"-"`
 	// Doubts were named when it began, see [Doubts].
-	Doubts []string
+	Doubts alert.List
 	// Routers are those of the table before, by role and name, as they stood when
 	// they were asked for last.
 	Routers []Router
 
 	table                         []routing.Standing // before
 	relayed                       bool               // somebody of it follows a relay
-	short                         []string           // what is missing, and of whom it cannot be told
+	short                         alert.List         // what is missing, and of whom it cannot be told
 	began, answered, asked, ended time.Duration
 }
 
@@ -171,9 +172,9 @@ type Verdict struct {
 	// Held says that nothing speaks against it.
 	Held bool
 	// Against are the reasons where it was not held.
-	Against []string
+	Against alert.List
 	// Notes are what else a person should know.
-	Notes []string
+	Notes alert.List
 	// Calls that were made without control, those that failed at an instance, and
 	// those that had nowhere to go.
 	Calls, Failed, Unroutable uint64
@@ -218,43 +219,41 @@ func (d *Drill) Verdict() (v Verdict) {
 			before = append(before, fmt.Sprintf("%s (%s before)", who, past.Round(time.Second)))
 		}
 		if p.Said.Unroutable > 0 {
-			v.Against = append(v.Against, fmt.Sprintf("%d of %d calls had nowhere to go at %s", p.Said.Unroutable, p.Said.Calls, who))
+			v.Against.Add("RequestsUnroutable", "{unroutable} of {total} requests had no route at {client}.", p.Said.Unroutable, p.Said.Calls, who)
 		}
 	}
 	if len(gone) > 0 {
-		v.Against = append(v.Against, fmt.Sprintf("%d of %d did not come back: %s", len(gone), len(d.Parties), list(gone)))
+		v.Against.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(gone), len(d.Parties), list(gone))
 	}
 	v.askedOf(d, gone)
-	if len(d.Doubts) > 0 {
-		v.Notes = append(v.Notes, "it was said before it began: "+strings.Join(d.Doubts, "; "))
-	}
+	v.Notes = append(v.Notes, d.Doubts...)
 	if len(late) > 0 {
-		v.Notes = append(v.Notes, fmt.Sprintf("were without a stream for longer than the drill explains (%s after it): %s", may.Round(time.Second), list(late)))
+		v.Notes.Add("SlowReconnect", "Took longer than {limit} to reconnect: {clients}.", may, list(late))
 	}
 	if len(before) > 0 {
-		v.Notes = append(v.Notes, "had heard nobody since before the drill, though they seemed to be connected: "+list(before))
+		v.Notes.Add("StaleBeforeDrill", "Appeared connected but had lost contact before the drill: {clients}.", list(before))
 	}
 	if len(elsewhere) > 0 {
-		v.Notes = append(v.Notes, "went over to a relay meanwhile: "+list(elsewhere))
+		v.Notes.Add("SwitchedToRelay", "Switched to a relay: {clients}.", list(elsewhere))
 	}
 	if len(anew) > 0 {
-		v.Notes = append(v.Notes, "started anew meanwhile, and do not know of their calls before: "+list(anew))
+		v.Notes.Add("Restarted", "Restarted and lost their request counts: {clients}.", list(anew))
 	}
 	if len(silent) > 0 {
-		v.Notes = append(v.Notes, "did not say what became of their calls: "+list(silent))
+		v.Notes.Add("NoRequestCounts", "Reported no request counts: {clients}.", list(silent))
 	}
 	if v.Failed > 0 {
-		v.Notes = append(v.Notes, fmt.Sprintf("%d calls were answered with a failure by an instance, or broken off by it: those are not for want of control", v.Failed))
+		v.Notes.Add("InstanceErrors", "{count} requests failed at an instance, unrelated to the drill.", v.Failed)
 	}
 	switch {
 	case len(elsewhere) > 0 || d.relayed:
-		v.Notes = append(v.Notes, "who follows a relay counts no call as made without control, but those before it found one")
+		v.Notes.Add("RelayedNotCounted", "Requests made while connected to a relay are not counted.")
 	case v.Calls == 0:
-		v.Notes = append(v.Notes, "no call was made while control was away: it shows only that everybody came back")
+		v.Notes.Add("NoRequests", "No requests were made, so the drill tested only reconnection.")
 	}
 	v.Held = len(v.Against) == 0 && !d.Aborted
 	if d.Aborted {
-		v.Notes = append(v.Notes, "it was ended early, and shows nothing of the time that it did not last")
+		v.Notes.Add("DrillAborted", "The drill was ended early and is inconclusive.")
 	}
 	return v
 }
@@ -266,15 +265,15 @@ func (v *Verdict) askedOf(d *Drill, gone []string) {
 	for _, r := range d.Routers {
 		v.Silent = max(v.Silent, r.Silent)
 		if len(r.Against) > 0 && !slices.Contains(gone, r.who()) {
-			against = append(against, r.who()+" "+list(r.Against))
+			against = append(against, r.who())
 		}
 	}
 	if len(against) > 0 {
-		v.Against = append(v.Against, fmt.Sprintf("%d of %d do not stand in the table of who may route as before: %s", len(against), len(d.Routers), strings.Join(against[:min(len(against), named)], "; ")))
+		v.Against.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(against), len(d.Routers), list(against))
 	}
 	v.Against = append(v.Against, d.short...)
 	if len(d.table) == 0 {
-		v.Notes = append(v.Notes, "nobody was in the table of who may route by what")
+		v.Notes.Add("NoRouters", "No gateways or clients had routes to compare.")
 	}
 }
 

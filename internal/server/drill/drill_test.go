@@ -1,9 +1,12 @@
 package drill
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
 const sec = time.Second
@@ -36,7 +39,7 @@ func TestTheClaimHoldsWhereNoCallHadNowhereToGoAndEverybodyCameBack(t *testing.T
 	if !v.Held || v.Calls != 5070 || v.Failed != 3 || v.Oldest != 61*sec || v.Returned != sec || d.Elapsed(time.Hour) != 61*sec {
 		t.Errorf("%+v after %s", v, d.Elapsed(time.Hour))
 	}
-	if len(v.Notes) != 2 || v.Notes[0] != "nobody was in the table of who may route by what" || !strings.HasPrefix(v.Notes[1], "3 calls were answered with a failure by an instance") {
+	if codes(v.Notes) != "NoRouters[] InstanceErrors[count:3]" {
 		t.Errorf("notes: %q", v.Notes)
 	}
 }
@@ -45,7 +48,7 @@ func TestTheClaimDoesNotHoldWhereACallHadNowhereToGoOrSomebodyStaysAway(t *testi
 	after := there("gateway/g")
 	after[0].Said = &Said{Away: 61 * sec, Calls: 5000, Unroutable: 2}
 	v := done(there("gateway/g", "gateway/h"), after).Verdict()
-	if v.Held || strings.Join(v.Against, "; ") != "2 of 5000 calls had nowhere to go at gateway/g; 1 of 2 did not come back: gateway/h" {
+	if v.Held || codes(v.Against) != "RequestsUnroutable[client:gateway/g total:5000 unroutable:2] NotReconnected[clients:gateway/h count:1 total:2]" {
 		t.Errorf("%+v", v)
 	}
 }
@@ -59,8 +62,8 @@ func TestADrillThatShowsLittleSaysSo(t *testing.T) {
 	d.See(11*sec, after)
 	d.Ask(11*sec, nil)
 	v := d.Verdict()
-	text := strings.Join(v.Notes, "; ")
-	for _, want := range []string{"started anew meanwhile, and do not know of their calls before: gateway/g", "did not say what became of their calls: gateway/g, gateway/old", "no call was made", "ended early"} {
+	text := codes(v.Notes)
+	for _, want := range []string{"Restarted[clients:gateway/g]", "NoRequestCounts[clients:gateway/g, gateway/old]", "NoRequests", "DrillAborted"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("it does not say %q: %s", want, text)
 		}
@@ -88,4 +91,13 @@ func TestADrillEndsWhenItsTimeHasPassedWhateverElse(t *testing.T) {
 	if d.State != Over || d.Verdict().Held {
 		t.Errorf("it is %s, %+v", d.State, d.Verdict())
 	}
+}
+
+// codes formats the reasons and details of findings.
+func codes(l alert.List) string {
+	var out []string
+	for _, a := range l {
+		out = append(out, string(a.Reason)+strings.TrimPrefix(fmt.Sprint(a.Details), "map"))
+	}
+	return strings.Join(out, " ")
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
@@ -130,7 +130,7 @@ func (d *Runner) mayLocked(length time.Duration) error {
 }
 
 // Prepare says how many are connected, and who would not route as they should.
-func (d *Runner) Prepare(length time.Duration) (parties int, doubts []string, err error) {
+func (d *Runner) Prepare(length time.Duration) (parties int, doubts alert.List, err error) {
 	if err := d.may(length); err != nil {
 		return 0, nil, err
 	}
@@ -194,7 +194,7 @@ func (d *Runner) over(last *Drill, at time.Time) {
 		d.cfg.Log.Warn("the end of a drill is not recorded", "error", err)
 	}
 	v := last.Verdict()
-	d.cfg.Log.Info("a drill is over", "held", v.Held, "against", strings.Join(v.Against, "; "), "calls", v.Calls)
+	d.cfg.Log.Info("a drill is over", "held", v.Held, "against", v.Against, "calls", v.Calls)
 	d.tell(ctx, last, v)
 }
 
@@ -253,13 +253,13 @@ func (d *Runner) End() error {
 
 // recordedDrill is one as the store keeps it.
 type recordedDrill struct {
-	At      time.Time `json:"at"`
-	Length  string    `json:"length"`
-	State   State     `json:"state"`
-	Aborted bool      `json:"aborted,omitempty"`
-	Parties int       `json:"parties"`
-	Doubts  []string  `json:"doubts,omitempty"`
-	Verdict *Verdict  `json:"verdict,omitempty"`
+	At      time.Time  `json:"at"`
+	Length  string     `json:"length"`
+	State   State      `json:"state"`
+	Aborted bool       `json:"aborted,omitempty"`
+	Parties int        `json:"parties"`
+	Doubts  alert.List `json:"doubts,omitempty"`
+	Verdict *Verdict   `json:"verdict,omitempty"`
 }
 
 // keptDrills are recorded; older ones are erased.
@@ -289,14 +289,15 @@ func (d *Runner) record(ctx context.Context, x *Drill, at time.Time) error {
 
 // tell the history of each service that its callers went without control.
 func (d *Runner) tell(ctx context.Context, x *Drill, v Verdict) {
-	text := fmt.Sprintf("a drill kept control away for %s: %d calls were made, none had nowhere to go", x.Length, v.Calls)
-	if len(v.Against) > 0 {
-		text = fmt.Sprintf("a drill kept control away for %s: %s", x.Length, strings.Join(v.Against, "; "))
+	a := alert.New("DrillEnded", "A {length} control-plane drill ended (passed: {passed}). {unroutable} of {total} requests had no route.",
+		x.Length, v.Held, v.Unroutable, v.Calls)
+	for _, violation := range v.Against {
+		a.Message += " " + violation.Message
 	}
 	docs, _, err := d.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	var writes []store.Write
 	for _, doc := range docs {
-		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill", Text: text})
+		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.With(a))
 		err = errors.Join(err, merr)
 		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + ulid.Make().String()}, Any: true, Body: body})
 	}

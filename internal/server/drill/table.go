@@ -2,11 +2,11 @@ package drill
 
 import (
 	"cmp"
-	"fmt"
+	"maps"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -27,7 +27,7 @@ type Router struct {
 	// Silent is how long nothing was heard of it.
 	Silent time.Duration
 	// Against are the reasons, in words, why it does not stand as before.
-	Against []string
+	Against alert.List
 }
 
 func (r Router) who() string { return r.Role + "/" + r.Name }
@@ -74,9 +74,9 @@ func standsOf(s routing.Standing) map[who]stand {
 
 // Doubts name who would not route as they should without control, by the table
 // as it is: whoever holds nothing to route by, and gateways that are behind.
-func Doubts(table []routing.Standing) (out []string) {
-	bare := map[who][]string{}      // :: caller → services of which it holds no view
-	gateways := map[string]string{} // :: gateway → why
+func Doubts(table []routing.Standing) (out alert.List) {
+	bare := map[who][]string{} // :: caller → services of which it holds no view
+	gateways := map[string]alert.List{}
 	var unheard []string
 	for _, s := range table {
 		for key, x := range standsOf(s) {
@@ -85,41 +85,43 @@ func Doubts(table []routing.Standing) (out []string) {
 			}
 		}
 		for _, r := range s.Routers {
-			if why := doubtOf(s.Service, r); why != "" && gateways[r.Name] == "" {
-				gateways[r.Name] = why
+			if gateways[r.Name] == nil {
+				gateways[r.Name] = doubtOf(s.Service, r)
 			}
 		}
 		unheard = append(unheard, s.Unheard...)
 	}
 	for key, services := range bare {
-		out = append(out, fmt.Sprintf("%s/%s holds no view of %s: its calls there have nowhere to go", key.role, key.name, list(services)))
+		out.Add("NoView", "{role}/{name} has no view of {services}, so those requests will fail.", key.role, key.name, list(services))
 	}
-	for name, why := range gateways {
-		out = append(out, "gateway/"+name+" "+why)
+	for _, warnings := range gateways {
+		out = append(out, warnings...)
 	}
 	slices.Sort(unheard)
 	for _, relay := range slices.Compact(unheard) {
-		out = append(out, relay+" did not say who subscribes there")
+		out = append(out, relayUnreachable(relay))
 	}
-	slices.Sort(out)
+	slices.SortFunc(out, func(a, b alert.Alert) int { return cmp.Compare(a.Message, b.Message) })
 	return out
 }
 
-// doubtOf says what is wrong with a gateway; empty is nothing.
-func doubtOf(service string, r routing.Router) string {
+func relayUnreachable(relay string) alert.Alert {
+	return alert.New("RelayUnreachable", "{relay} did not report its subscribers.", relay)
+}
+
+// doubtOf warns about a gateway that may route incorrectly during a drill.
+func doubtOf(service string, r routing.Router) (out alert.List) {
 	switch {
 	case r.Role != roleGateway:
-		return ""
 	case !r.Connected:
-		return "is not heard: it routes by what it held, if it lives"
+		out.Add("GatewayUnreachable", "Gateway {gateway} is unreachable and may have outdated routes.", r.Name)
 	case r.Serves.Zero():
-		return "serves no table: requests there have nowhere to go"
-	case len(r.MayRoute) > 0 && r.Serves == r.Keeps:
-		return fmt.Sprintf("is behind: it serves table %s, by which it may route %s to %s", r.Serves, service, strings.Join(r.MayRoute, ", "))
+		out.Add("NoRouteTable", "Gateway {gateway} has no route table, so its requests will fail.", r.Name)
 	case len(r.MayRoute) > 0:
-		return fmt.Sprintf("serves table %s and has %s on its disk: it may route %s to %s, at the latest when it is started anew", r.Serves, cmp.Or(r.Keeps.String(), "none"), service, strings.Join(r.MayRoute, ", "))
+		out.Add("GatewayOutdated", "Gateway {gateway} may still route {service} to {revisions} (table {table}, on disk {saved_table}).",
+			r.Name, service, r.MayRoute, r.Serves, cmp.Or(r.Keeps.String(), "none"))
 	}
-	return ""
+	return out
 }
 
 // Asks says that it is time to look at the table again: often once every stream
@@ -231,39 +233,38 @@ func (d *Drill) compareService(all map[who]*Router, before, after routing.Standi
 			}
 		}
 		if is.processes < was.processes && named {
-			r.against(fmt.Sprintf("%d of %d that route %s are missing", was.processes-is.processes, was.processes, before.Service))
+			addOnce(&r.Against, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", was.processes-is.processes, was.processes, before.Service))
 		} else if is.processes > 0 {
-			r.against(worse(before.Service, key, was, is))
+			addOnce(&r.Against, worse(before.Service, key, was, is))
 		}
 	}
 	if !named && after.Callers < before.Callers {
-		d.short = append(d.short, fmt.Sprintf("%d of %d that hold the view of %s are missing", before.Callers-after.Callers, before.Callers, before.Service))
+		d.short = append(d.short, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", before.Callers-after.Callers, before.Callers, before.Service))
 	}
 	for _, relay := range after.Unheard {
-		if why := relay + " does not say who subscribes there"; !slices.Contains(d.short, why) {
-			d.short = append(d.short, why)
-		}
+		addOnce(&d.short, relayUnreachable(relay))
 	}
 }
 
-// against adds a reason once.
-func (r *Router) against(why string) {
-	if why != "" && !slices.Contains(r.Against, why) {
-		r.Against = append(r.Against, why)
+// addOnce appends a unless it is zero or already present.
+func addOnce(l *alert.List, a alert.Alert) {
+	same := func(b alert.Alert) bool { return a.Reason == b.Reason && maps.Equal(a.Details, b.Details) }
+	if a.Reason != "" && !slices.ContainsFunc(*l, same) {
+		*l = append(*l, a)
 	}
 }
 
 // worse says in which respect one stands worse than it did; empty is in none.
-func worse(service string, key who, was, is stand) string {
+func worse(service string, key who, was, is stand) alert.Alert {
 	switch {
 	case key.role == roleGateway && !was.serves.Zero() && is.serves.Zero():
-		return "serves no table any more"
+		return alert.New("RouteTableLost", "Lost its route table.")
 	case key.role == roleGateway && (is.serves.Against(was.serves) == view.Older || is.unlike && !was.unlike):
-		return fmt.Sprintf("serves table %s, which is not what it served before (%s) nor a later one", is.serves, was.serves)
+		return alert.New("RouteTableRegressed", "Route table regressed from {before} to {after}.", was.serves, is.serves)
 	case is.bare > was.bare && !was.lowest.Zero():
-		return "holds no view of " + service + " any more"
+		return alert.New("ViewLost", "Lost its view of {service}.", service)
 	case !was.lowest.Zero() && is.lowest.Against(was.lowest) == view.Older:
-		return fmt.Sprintf("holds view %s of %s, which is earlier than before (%s)", is.lowest, service, was.lowest)
+		return alert.New("ViewRegressed", "View of {service} regressed from {before} to {after}.", service, was.lowest, is.lowest)
 	}
-	return ""
+	return alert.Alert{}
 }

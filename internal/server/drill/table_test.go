@@ -1,7 +1,6 @@
 package drill
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,15 +44,13 @@ func TestBeforeADrillBeginsItIsSaidByNameWhoWouldNotSurviveIt(t *testing.T) {
 	s := standing(at(1, 5), gateway("g", at(1, 4)), gateway("new", view.Version{}), behind, away, disk, caller("web", at(1, 5)), caller("job", view.Version{}))
 	s.Unheard = []string{"relay/r1"}
 	want := []string{
-		"gateway/disk serves table i/1/4 and has i/1/3 on its disk: it may route payments to payments-00001, at the latest when it is started anew",
-		"gateway/gone is not heard: it routes by what it held, if it lives",
-		"gateway/late is behind: it serves table i/1/3, by which it may route payments to payments-00001",
-		"gateway/new serves no table: requests there have nowhere to go",
-		"relay/r1 did not say who subscribes there",
-		"service/job holds no view of payments: its calls there have nowhere to go",
+		"GatewayOutdated[gateway:disk revisions:payments-00001 saved_table:i/1/3 service:payments table:i/1/4]",
+		"GatewayUnreachable[gateway:gone]",
+		"GatewayOutdated[gateway:late revisions:payments-00001 saved_table:i/1/3 service:payments table:i/1/3]",
+		"NoRouteTable[gateway:new]", "RelayUnreachable[relay:relay/r1]", "NoView[name:job role:service services:payments]",
 	}
-	if got := Doubts([]routing.Standing{s}); !slices.Equal(got, want) {
-		t.Errorf("said:\n%s", strings.Join(got, "\n"))
+	if got := codes(Doubts([]routing.Standing{s})); got != strings.Join(want, " ") {
+		t.Errorf("warnings = %s", got)
 	}
 	// Of a service without a view nobody could hold one, whether control is there or not.
 	if got := Doubts([]routing.Standing{standing(view.Version{}, caller("job", view.Version{}))}); got != nil {
@@ -80,9 +77,13 @@ func TestAtTheEndOfADrillEverybodyInTheTableBeforeIsAskedForAndThoseMissingAreNa
 	}
 	d.Ask(time.Minute+returnWithin, []routing.Standing{standing(at(2, 5), gateway("g", at(2, 4)), gateway("h", view.Version{}), caller("web", at(2, 5)), left, caller("own", view.Version{}))})
 	v := d.Verdict()
-	want := "4 of 5 do not stand in the table of who may route as before: gateway/h serves no table any more; service/job 1 of 1 that route payments are missing; " +
-		"service/own holds no view of payments any more; service/web 1 of 2 that route payments are missing"
-	if v.Held || d.State != Over || strings.Join(v.Against, "\n") != want {
+	want := "RoutingRegressed[clients:gateway/h, service/job, service/own, service/web count:4 total:5] RouteTableLost[] " +
+		"ClientsMissing[count:1 service:payments total:1] ViewLost[service:payments] ClientsMissing[count:1 service:payments total:2]"
+	all := v.Against
+	for _, r := range d.Routers {
+		all = append(all, r.Against...)
+	}
+	if v.Held || d.State != Over || codes(all) != want {
 		t.Errorf("%s: %+v", d.State, v)
 	}
 }
@@ -92,7 +93,7 @@ func TestAnEarlierViewOrTableThanBeforeTheDrillSpeaksAgainstTheClaim(t *testing.
 	d := asked(before, standing(at(4, 6), gateway("g", at(3, 3)), caller("web", at(3, 4))))
 	d.Ask(time.Minute+returnWithin, []routing.Standing{standing(at(4, 6), gateway("g", at(3, 3)), caller("web", at(3, 4)))})
 	v := d.Verdict()
-	if text := strings.Join(v.Against, ""); v.Held || !strings.Contains(text, "gateway/g serves table i/3/3") || !strings.Contains(text, "service/web holds view i/3/4 of payments, which is earlier") {
+	if text := codes(d.router("gateway", "g").Against) + codes(d.router("service", "web").Against); v.Held || !strings.Contains(text, "RouteTableRegressed[after:i/3/3") || !strings.Contains(text, "ViewRegressed[after:i/3/4") {
 		t.Errorf("%+v", v)
 	}
 }
@@ -105,7 +106,7 @@ func TestOfThoseWhoAreTooManyToBeNamedTheNumberIsAskedFor(t *testing.T) {
 	after.Unheard = []string{"relay/r1"}
 	d := asked(before, after)
 	d.Ask(time.Minute+returnWithin, []routing.Standing{after})
-	if v := d.Verdict(); v.Held || strings.Join(v.Against, "; ") != "11 of 4001 that hold the view of payments are missing; relay/r1 does not say who subscribes there" {
+	if v := d.Verdict(); v.Held || codes(v.Against) != "ClientsMissing[count:11 service:payments total:4001] RelayUnreachable[relay:relay/r1]" {
 		t.Errorf("%+v", v)
 	}
 	ended := after
@@ -133,12 +134,10 @@ func TestWhoComesBackByARelayIsBackAndWhoWasLongerWithoutAStreamThanTheDrillExpl
 	web.Via, web.Away = "r1", &routing.Away{For: 3 * sec, Calls: 7}
 	d.Ask(time.Minute+41*sec, []routing.Standing{table})
 	v := d.Verdict()
-	text := strings.Join(v.Notes, "\n")
+	text := codes(v.Notes)
 	for _, want := range []string{
-		"were without a stream for longer than the drill explains (10s after it): service/deaf (41s), service/slow (40s)",
-		"had heard nobody since before the drill, though they seemed to be connected: service/deaf (8m19s before)",
-		"went over to a relay meanwhile: service/web",
-		"who follows a relay counts no call as made without control",
+		"SlowReconnect[clients:service/deaf (41s), service/slow (40s) limit:10s]",
+		"StaleBeforeDrill[clients:service/deaf (8m19s before)]", "SwitchedToRelay[clients:service/web]", "RelayedNotCounted",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("it does not say %q:\n%s", want, text)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -120,7 +121,7 @@ func (s *Service) TrackEnforced(peer identity.Peer, subjects []string) (stop fun
 
 // Alerts reports revocations that a connected gateway or relay enforces and control
 // lacks, which happens when control's whole data directory is restored.
-func (s *Service) Alerts() (alerts []string) {
+func (s *Service) Alerts() (alerts alert.List) {
 	const maxListed = 10
 	for subjects, peer := range s.enforcers.Range {
 		var lost []string
@@ -131,11 +132,11 @@ func (s *Service) Alerts() (alerts []string) {
 			}
 		}
 		if len(lost) > 0 {
-			alerts = append(alerts, fmt.Sprintf("Control lacks %d of the revocations that %s enforces, "+
-				"probably after a restore: %s. Run `fairlead identity revoke` for each.",
-				len(lost), peer, strings.Join(lost[:min(len(lost), maxListed)], ", ")))
+			alerts.Add("RevocationsMissing", "Control lacks {count} of the revocations that {peer} enforces, "+
+				"probably after a restore: {identities}. Run `fairlead identity revoke` for each.",
+				len(lost), peer, lost[:min(len(lost), maxListed)])
 		}
 	}
-	slices.Sort(alerts)
-	return slices.Compact(alerts)
+	slices.SortFunc(alerts, func(a, b alert.Alert) int { return strings.Compare(a.Message, b.Message) })
+	return slices.CompactFunc(alerts, func(a, b alert.Alert) bool { return maps.Equal(a.Details, b.Details) })
 }

@@ -2,8 +2,6 @@
 package status
 
 import (
-	"fmt"
-
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -20,35 +18,27 @@ type Reader struct {
 	Discovery *engine.Plane
 }
 
-// Alarms are the installation's, or what only a person can settle of a service.
-func (l Reader) Alarms(name string) []string {
-	if name == "" {
-		alarms := append(alertMessages(l.Control.Alerts()), alertMessages(l.Discovery.Alerts())...)
-		if l.Suspended() {
-			alarms = append(alarms, "a drill keeps control away: it answers no stream and leads nothing; fairlead cluster drill end ends it")
-		} else if !l.Leading() {
-			alarms = append(alarms, standby.Describe(l.Leader()))
-		}
-		if disk, ok := l.Store.(interface{ Full() bool }); ok && disk.Full() {
-			alarms = append(alarms, "the disk of the store is full: until there is room only deletions and returns to an earlier route are recorded")
-		}
-		if st, ok := l.Store.(interface{ Health() error }); ok {
-			if err := st.Health(); err != nil {
-				alarms = append(alarms, err.Error())
-			}
-		}
-		return alarms
-	}
-	alarms := alertMessages(l.Control.ServiceAlerts(name))
-	for _, a := range l.Discovery.ServiceAlerts(name) {
-		alarms = append(alarms, fmt.Sprintf("%s (since %s)", a.Message, a.Since.Format("15:04:05 UTC")))
-	}
-	return alarms
+// ServiceAlerts implements api.Leader.
+func (l Reader) ServiceAlerts(name string) []alert.Alert {
+	return append(l.Control.ServiceAlerts(name), l.Discovery.ServiceAlerts(name)...)
 }
 
-func alertMessages(alerts []alert.Alert) (out []string) {
-	for _, a := range alerts {
-		out = append(out, a.Message)
+// Alerts implements api.Leader.
+func (l Reader) Alerts() []alert.Alert {
+	out := alert.List(append(l.Control.Alerts(), l.Discovery.Alerts()...))
+	if l.Suspended() {
+		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
+	} else if !l.Leading() {
+		info := l.Leader()
+		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.Describe(info), Details: map[string]string{"leader": info.Holder}})
+	}
+	if disk, ok := l.Store.(interface{ Full() bool }); ok && disk.Full() {
+		out.Add("StoreFull", "The store's disk is full. Only deletions and route rollbacks are accepted until you free space.")
+	}
+	if st, ok := l.Store.(interface{ Health() error }); ok {
+		if err := st.Health(); err != nil {
+			out.Add("StoreUnhealthy", "The store is unhealthy: {error}", err)
+		}
 	}
 	return out
 }

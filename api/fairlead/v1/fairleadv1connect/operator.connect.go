@@ -754,7 +754,7 @@ type AdminAPIServiceClient interface {
 	// until UndrainHost.
 	DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error)
 	UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alarms.
+	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
 	GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error)
 }
 
@@ -885,7 +885,7 @@ type AdminAPIServiceHandler interface {
 	// until UndrainHost.
 	DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error)
 	UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alarms.
+	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
 	GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error)
 }
 

@@ -146,7 +146,9 @@ func (g Guard) check(procedure string, p identity.Peer) error {
 	for _, id := range p.RevocableIDs() {
 		if g.Revoked.Refused(id) {
 			const hint = "revocation is permanent: use a new name; see `fairlead identity list`"
-			return errcode.New(errcode.Forbidden, hint, "%w: %s was revoked", identity.ErrRefused, id)
+			err := errcode.New(errcode.Forbidden, hint, "%w: %s was revoked", identity.ErrRefused, id)
+			err.Reason = errcode.ReasonRevoked
+			return err
 		}
 	}
 	err := May(g.Socket, procedure, p)

@@ -1,0 +1,59 @@
+package explain
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
+
+// retireAfter is how long a gateway must be unreachable before retiring it is suggested.
+const retireAfter = time.Minute
+
+func (e *explainer) actions() (out alert.List) {
+	name, d := e.s.Service, e.s.Desired.Value
+	out = e.orphans()
+	if e.Leading {
+		for _, rev := range e.s.Serving() {
+			out = append(out, rev.Value.SpreadWarnings(e.w)...)
+		}
+	}
+	r, busy := e.current()
+	switch {
+	case d.Paused:
+		out.Add("Paused", "The rollout is paused. Run `fairlead rollout resume {service}` or `fairlead abort {service}`.", name)
+	case busy && r.State == saga.Compensating && r.Effects["undo"] != "":
+		out.Add("RollbackBlocked", "Cannot roll back: {error}. Routable instances keep running. Next retry: {retry_at}.", r.Effects["undo"], r.RetryAt)
+	case busy && r.State == saga.Waiting:
+		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
+	}
+	if _, failed := e.s.FailedRelease(); failed {
+		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}"), name)
+	}
+	if busy && r.FailedStep == "ready" {
+		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)
+	}
+	for _, g := range e.w.Gateways {
+		hasCredits := slices.ContainsFunc(e.missing, func(m service.Missing) bool { return m.Gateway == g.Name && !m.Heard })
+		if g.Behind() && (hasCredits || g.Silent >= retireAfter) {
+			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
+		}
+	}
+	if d.Pinned() != "" && !d.Deleted {
+		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
+			"To unpin: `fairlead traffic {service} LATEST=100`.", targets(d.Traffic), name)
+	}
+	return out
+}
+
+func (e *explainer) orphans() (out alert.List) {
+	for _, g := range e.w.Gateways {
+		if g.Orphans(e.s.Service) && !e.s.Routes.Value.Withheld {
+			out.Add("OrphanedService", "The store has no route for {service}, but gateway {gateway} serves it. "+
+				"Deploy it again, or run `fairlead delete {service}`.", e.s.Service, g.Name)
+		}
+	}
+	return out
+}

@@ -1,0 +1,141 @@
+package explain
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// next describes the controller's next action.
+func (e *explainer) next() alert.Alert {
+	r, busy := e.current()
+	switch {
+	case e.work.Kind != service.WorkNone && e.work.Kind != service.WorkNeeds:
+		return alert.New("NextOperation", "Next: {kind}, because {cause}.", e.work.Kind, e.work.Reason)
+	case busy && r.State == saga.Waiting:
+		return alert.New("NextRetry", "Next: retry {kind} at {retry_at}.", r.Kind, r.RetryAt)
+	case busy && r.Held != "":
+		return alert.New("AwaitingResume", "Next: wait for the rollout to be resumed.")
+	case e.s.Routes.Value.Withheld:
+		return alert.New("AwaitingRestore", "Next: publish the restored routes when their instances are ready.")
+	case len(e.ServiceAlerts) > 0:
+		return alert.New("AwaitingOperator", "Next: wait for an operator; see the actions.")
+	}
+	return alert.New("Idle", "No work is pending.")
+}
+
+func (e *explainer) differences() (out alert.List) {
+	d, c := e.s.Desired.Value, e.s.Catalog.Value
+	if r, failed := e.s.FailedRelease(); failed {
+		out.Add("GenerationFailed", "Generation {generation} was not rolled out because the release failed ({code}).", r.Generation, r.Code)
+	} else if e.s.Desired.Exists() && c.ObservedGeneration < d.Generation {
+		out.Add("GenerationPending", "Generation {applied} stays in effect until generation {generation} is rolled out.",
+			c.ObservedGeneration, d.Generation)
+	}
+	out = append(out, e.routeDifferences()...)
+	for _, g := range e.w.Gateways {
+		out = append(out, e.gatewayDifferences(g)...)
+	}
+	if e.Leading {
+		for _, r := range e.s.Revisions {
+			out = append(out, e.slotDifferences(r.Value)...)
+		}
+		out = append(out, e.unreachableHosts()...)
+	}
+	return append(out, e.DeniedClients...)
+}
+
+func (e *explainer) unreachableHosts() (out alert.List) {
+	count := map[string]int{}
+	for _, i := range e.w.Of[e.s.Service] {
+		if h := e.w.Hosts[i.Host]; !h.Heard() && !e.w.Revoked[i.Host] && i.State != workload.InstanceExited {
+			count[i.Host]++
+		}
+	}
+	for _, host := range slices.Sorted(maps.Keys(count)) {
+		a := alert.New("HostUnreachable", "Host {host} is unreachable, so the state of its instances ({instances}) may be outdated.", host, count[host])
+		out = append(out, lastSeen(a, e.w.Hosts[host].Silent))
+	}
+	return out
+}
+
+func (e *explainer) routeDifferences() (out alert.List) {
+	if !e.s.Catalog.Exists() || !e.s.Routes.Exists() {
+		return nil
+	}
+	published, want := e.s.Routes.Value.Plan, e.s.CatalogRoutes()
+	differ := func(reason alert.Reason, effect string) {
+		out.Add(reason, "The routes ({routes}) differ from the catalog ({catalog}). "+effect, service.PlanText(published), service.PlanText(want))
+	}
+	switch r, busy := e.current(); {
+	case e.s.Routes.Value.Withheld:
+		out.Add("RestorePending", "The restored routes ({routes}) are not ready. Clients keep using the running instances. "+
+			"If this lasts, check `fairlead logs {service}` or deploy again.", service.PlanText(published), e.s.Service)
+	case routetable.SamePlan(published, want) || len(published.Splits)+len(want.Splits) == 0:
+	case busy && r.State == saga.Compensating:
+		differ("RoutesRollingBack", "They will be reverted before the new instances stop.")
+	case busy && r.State != saga.Waiting:
+		differ("RoutesChanging", "The running operation will record or revert them.")
+	case e.work.Kind == service.WorkRoutes:
+		differ("RoutesRepairPending", "The catalog's routes will be republished.")
+	case len(e.ServiceAlerts) == 0:
+		differ("RoutesUnverified", "Waiting for all hosts to report.")
+	default:
+		differ("RoutesConflict", "They are kept because the catalog's revision is not serving.")
+	}
+	return out
+}
+
+func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) {
+	switch {
+	case e.s.Routes.Value.Withheld:
+	case g.Orphans(e.s.Service):
+		out.Add("OrphanedRoute", "Gateway {gateway} keeps its route until the service is deployed or deleted.", g.Name)
+	case !e.s.Routes.Exists():
+	case g.State != nil && g.State.Drifted:
+		out.Add("GatewayRouteDrift", "Gateway {gateway} has routes that differ from the published ones. "+
+			"No instances are stopped until it has reloaded the table.", g.Name)
+	case !e.upToDate(g):
+		out.Add("GatewayOutdated", "Gateway {gateway} has not applied the published routes ({routes}). "+
+			"Instances that it may route to keep running.", g.Name, service.PlanText(e.s.Routes.Value.Plan))
+	case g.Behind():
+		out = append(out, unreachable(g))
+	}
+	return out
+}
+
+func (e *explainer) slotDifferences(r service.Revision) (out alert.List) {
+	draining := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.Drains(s.Host) != "" && !e.w.Hosts[s.Host].Left })
+	revoked := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.Revoked[s.Host] && !e.w.IsRetired(s.Host) })
+	hostLost := func(s service.Slot) bool { return e.w.HostUnreachable(s.Host) || e.w.IsRetired(s.Host) }
+	short := func(reason alert.Reason, template string, values ...any) {
+		out = append(out, e.liveCount(reason, r).And(" "+template, values...))
+	}
+	switch gone, lost := r.OnGone(e.w), r.Lost(e.w); {
+	case draining >= 0 && e.w.Room() != nil:
+		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, e.w.Room())
+	case draining >= 0:
+		short("HostDraining", "Instances on host {host} stop when their replacements are live.", r.Slots[draining].Host)
+	case e.live(r) == len(r.Slots):
+	case !e.s.Catalog.Value.Serves(r.Name):
+		if slices.ContainsFunc(e.open, func(o saga.Record) bool { return o.Subject == r.Name }) {
+			short("InstancesStarting", "It receives no traffic until all are live.")
+		}
+	case len(gone) > 0:
+		short("HostGone", "Host {host} is gone; its slots will be moved.", gone[0].Host)
+	case len(lost) > 0:
+		short("SlotLost", "Slot {slot} has no process on host {host} and will be reassigned.", lost[0].ID, lost[0].Host)
+	case revoked >= 0:
+		short("HostRevoked", service.RevokedHostAdvice("{host}"), r.Slots[revoked].Host)
+	case slices.ContainsFunc(r.Slots, hostLost):
+		short("AwaitingHost", "Waiting for a host to return or take over.")
+	default:
+		short("InstancesRestarting", "The others are being restarted.")
+	}
+	return out
+}

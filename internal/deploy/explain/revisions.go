@@ -1,0 +1,49 @@
+package explain
+
+import (
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
+
+// revisions explains why each revision is retained, and until when.
+func (e *explainer) revisions() (out alert.List) {
+	for _, doc := range e.s.Revisions {
+		out = append(out, e.retention(doc.Value)...)
+	}
+	return out
+}
+
+func (e *explainer) retention(r service.Revision) (out alert.List) {
+	add := func(reason alert.Reason, template string, values ...any) {
+		out = append(out, alert.New(reason, "{revision} ({state}) ", r.Name, r.State).And(template, values...))
+	}
+	switch c := e.s.Catalog.Value; {
+	case c.Serves(r.Name):
+		add("HasTraffic", "is retained until {grace} after it loses its traffic.", service.CollectAfter)
+	case c.Referenced(r.Name):
+		add("Referenced", "is retained while it is tagged or the latest revision.")
+	case c.Warm == r.Name:
+		add("Warm", "is kept warm for a fast rollback until {until}.", c.WarmUntil)
+	case e.s.KeptBy(r) != "":
+		add("InRollout", "is retained because {cause}.", e.s.KeptBy(r))
+	}
+	published := service.Names(e.s.Routes.Value.Plan, r.Name)
+	if why, reached := e.reach.Revision(r.Name); reached && (!published || e.reach.All || len(out) == 0) {
+		add("Routable", "is retained until all gateways have applied and saved routes without it: {cause}.", why)
+	}
+	if p := e.reach.Callers(r.Name); !p.Nobody() && !published {
+		add("InClientViews", "may still be used by {clients}.", p.Text())
+		out[len(out)-1] = out[len(out)-1].AndIf(p.For > 0, " The wait ends within {timeout}.", p.For)
+	}
+	switch {
+	case len(out) > 0:
+	case r.State == service.RevisionRetired && len(r.Slots)+len(r.Leaving) == 0:
+		add("Retired", "has no instances. The newest {limit} retired revisions are retained.", service.KeptRevisions)
+	default:
+		add("Unreferenced", "will be retired after {grace} without references.", service.CollectAfter)
+	}
+	if r.State == service.RevisionFailed && r.Reason != "" {
+		add("RevisionFailed", "error: {error}.", r.Reason)
+	}
+	return out
+}
