@@ -301,7 +301,9 @@ func (h *Client) deliver(service string, kind viewdiff.ChangeKind) {
 		h.Watch.Forget(service)
 		return
 	}
-	notify.Signal(h.dirty) // a slow consumer does not delay persistence
+	// A slow consumer delays neither persistence nor callers that wait for a first view.
+	notify.Signal(h.dirty)
+	defer h.changed.Notify()
 	h.Watch.Deliver(held.Serving(), kind, func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()

@@ -378,8 +378,12 @@ func (h *Client) edits(named map[string]bool) *pb.SubscribeRequest {
 		sub := &pb.Subscription{Service: service}
 		x := h.held[service]
 		h.wakeLocked(service, x)
-		if t := x.held.Told(); t != nil {
+		// The server counts this version as acknowledged. If a consumer is behind, name its version
+		// instead, without a digest so that the server sends a full view.
+		if t := x.held.Told(); t != nil && (x.held == x.applied || x.held == x.fromDisk) {
 			sub.Held = wire.HeldProto(t.Version, viewdiff.DigestOf(t).String())
+		} else if t := x.applied.Told(); t != nil {
+			sub.Held = wire.HeldProto(t.Version, "")
 		}
 		e.Add = append(e.Add, sub)
 	}
