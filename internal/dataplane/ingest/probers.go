@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 const (
@@ -141,9 +142,6 @@ func receive(st probeStream, p Prober, heard chan<- struct{}) error {
 		case m.GetBeat() != nil:
 			p.Beat()
 		}
-		select {
-		case heard <- struct{}{}:
-		default:
-		}
+		notify.Signal(heard)
 	}
 }

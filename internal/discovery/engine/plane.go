@@ -222,9 +222,7 @@ func (t *term) run(ctx context.Context) {
 }
 
 // hurry has what is urgent published within the window.
-func (t *term) hurry() {
-	notify.Signal(t.hurried)
-}
+func (t *term) hurry() { notify.Signal(t.hurried) }
 
 func (p *Plane) set(t *term) {
 	p.mu.Lock()

@@ -118,14 +118,9 @@ func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contr
 
 // Policy is what governs a service now. False says that nothing is known: this
 // control does not lead, or has only just begun to.
-func (p *Plane) Policy(name string) (policy.Policy, bool) {
-	t := p.current()
-	if t == nil {
-		return policy.Policy{}, false
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.settings.policy(name), true
+func (p *Plane) Policy(name string) (out policy.Policy, leading bool) {
+	leading = p.locked(func(t *term) { out = t.settings.policy(name) })
+	return out, leading
 }
 
 func encode(x any) []byte {

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 const sweepEvery = 60 // ticks
@@ -34,10 +35,7 @@ func (t *term) second(ctx context.Context) {
 	t.probes.Tick(tick)
 	t.mu.Unlock()
 	if full {
-		select {
-		case t.flush <- struct{}{}:
-		default:
-		}
+		notify.Signal(t.flush)
 	}
 	// 4. On disk before it is published, unless the store takes too long.
 	took := time.Since(began)

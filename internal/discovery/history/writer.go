@@ -266,13 +266,10 @@ func (r *Writer) forget(over []entry) {
 }
 
 // services that have records.
-func (r *Writer) services() (names []string) {
+func (r *Writer) services() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for name := range r.kept {
-		names = append(names, name)
-	}
-	return names
+	return slices.Collect(maps.Keys(r.kept))
 }
 
 // Counts returns the numbers of transitions that were stored late or never.

@@ -128,9 +128,7 @@ func (p *Prober) Now(id string) {
 	}
 }
 
-func (p *Prober) wakeUp() {
-	notify.Signal(p.wake)
-}
+func (p *Prober) wakeUp() { notify.Signal(p.wake) }
 
 // Run looks until ctx ends, and returns when no look is in flight.
 func (p *Prober) Run(ctx context.Context) {

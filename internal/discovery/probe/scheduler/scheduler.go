@@ -133,9 +133,7 @@ func (sc *Scheduler) targetChanged(id string) {
 	sc.wakeAssigner()
 }
 
-func (sc *Scheduler) wakeAssigner() {
-	notify.Signal(sc.wake)
-}
+func (sc *Scheduler) wakeAssigner() { notify.Signal(sc.wake) }
 
 // ProberName returns the name of a prober, or "" if it is unknown.
 func (sc *Scheduler) ProberName(handle uint32) string {
@@ -242,18 +240,11 @@ func (sc *Scheduler) blindness(heard int) {
 	switch is := heard == 0 && sc.any; {
 	case is && !sc.blind:
 		sc.blind = true
-		sc.cfg.Log.Error("alarm: observation is lost: no prober is heard; nothing is concluded from that", "probers", sc.names(), "instances", len(sc.targets))
+		sc.cfg.Log.Error("alarm: observation is lost: no prober is heard; nothing is concluded from that", "probers", slices.Sorted(maps.Keys(sc.members)), "instances", len(sc.targets))
 	case !is && sc.blind:
 		sc.blind = false
 		sc.cfg.Log.Info("a prober is heard again: observation goes on")
 	}
-}
-
-func (sc *Scheduler) names() (names []string) {
-	for _, m := range sc.sorted() {
-		names = append(names, m.Name)
-	}
-	return names
 }
 
 // suspicion finds who is to be doubted from now on, and who no longer is.

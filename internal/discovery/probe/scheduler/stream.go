@@ -138,9 +138,7 @@ func (s *ProberStream) Done() <-chan struct{} { return s.done }
 // Wake holds one when there may be news.
 func (s *ProberStream) Wake() <-chan struct{} { return s.wake }
 
-func (s *ProberStream) wakeUp() {
-	notify.Signal(s.wake)
-}
+func (s *ProberStream) wakeUp() { notify.Signal(s.wake) }
 
 // Beat notes that the prober was heard.
 func (s *ProberStream) Beat() {
