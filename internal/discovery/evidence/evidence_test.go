@@ -248,6 +248,7 @@ func BenchmarkOutcomes(b *testing.B) {
 
 func benchOutcomes(b *testing.B, instances int) {
 	const perBatch = 20
+	timing := &outcome.Timing{BusyMicros: 9000, Latency: outcome.Histogram{5*32 + 6, 3*32 + 7, 32 + 12}}
 	in := New(0, 5)
 	for h := range uint32(instances) {
 		in.Know(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
@@ -255,7 +256,7 @@ func benchOutcomes(b *testing.B, instances int) {
 	reporters := make([]*Reporter, instances)
 	rows := make([]outcome.Row, instances*perBatch)
 	for i := range rows {
-		rows[i] = outcome.Row{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99}
+		rows[i] = outcome.Row{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99, Timing: timing}
 	}
 	for i := range reporters {
 		reporters[i] = NewReporter(fmt.Sprint("reporter", i))

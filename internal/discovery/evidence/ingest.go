@@ -46,8 +46,7 @@ type Ingest struct {
 // running before it.
 type open struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
-	stats   outcome.Accumulator // since the last sealed row
-	pass    uint64              // over a batch of outcomes that named it last
+	pass    uint64 // over a batch of outcomes that named it last
 	service *service
 	early   int64 // the last tick that was sealed early: what comes then is of the next
 	self    *eligibility.Self
@@ -64,6 +63,7 @@ type open struct {
 	selfChanged  bool // self differs from selfTold
 
 	row     outcome.Outcomes                      // of this second, but for parts
+	stats   outcome.Accumulator                   // since the last sealed row
 	parts   [outcome.Dimensions]outcome.Breakdown // of those most of whose results failed: each all that they saw
 	counted outcome.Counts                        // the service's total when this instance last had results
 	clean   outcome.Outcomes                      // of the clean seconds before it

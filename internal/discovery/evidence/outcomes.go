@@ -42,12 +42,24 @@ func (in *Ingest) Outcomes(r *Reporter, b Batch) {
 		o, n, failed := in.row(&b.Rows[i])
 		in.found = append(in.found, found{o, n, failed})
 	}
-	for _, x := range in.found { // the reporter's totals, for comparison
-		if o := x.o; o != nil && o.once(in.batches) {
-			f := r.batch[o.service]
-			f.Results, f.Failed = f.Results+uint64(x.n), f.Failed+uint64(x.failed)
-			r.batch[o.service] = f
+	// Sum the reporter's results per service, with one map update for each run of a service's rows.
+	var current *service
+	var total outcome.Counts
+	for i, x := range in.found {
+		if x.o == nil || !x.o.once(in.batches) {
+			continue
 		}
+		x.o.stats.AddRow(&b.Rows[i])
+		if x.o.service != current {
+			if current != nil {
+				r.batch[current] = total
+			}
+			current, total = x.o.service, r.batch[x.o.service]
+		}
+		total.Add(outcome.Counts{Results: uint64(x.n), Failed: uint64(x.failed)})
+	}
+	if current != nil {
+		r.batch[current] = total
 	}
 	for s, f := range r.batch {
 		for k := range outcome.Dimensions {
@@ -63,7 +75,10 @@ func (in *Ingest) Outcomes(r *Reporter, b Batch) {
 		case !x.o.once(in.batches + 1):
 			in.discarded[outcome.TooMany]++
 		default:
-			in.add(r, shared, x, &b.Rows[i])
+			if x.o.service != current {
+				current, total = x.o.service, r.batch[x.o.service]
+			}
+			in.add(r, shared, x, total, &b.Rows[i])
 		}
 	}
 }
@@ -108,12 +123,11 @@ func (in *Ingest) refuse(row *outcome.Row) {
 
 // add puts a row to the instance's open second. Shared says that others report by the
 // same identity.
-func (in *Ingest) add(r *Reporter, shared bool, f found, row *outcome.Row) {
+func (in *Ingest) add(r *Reporter, shared bool, f found, all outcome.Counts, row *outcome.Row) {
 	if f.n == 0 {
 		return
 	}
-	o, all := f.o, r.batch[f.o.service]
-	o.stats.AddRow(row)
+	o := f.o
 	x := r.Compare(all, f.n, f.failed, row.Refused > 0)
 	x.Unanswered = min(row.Unanswered, f.failed)
 	if shared {

@@ -56,9 +56,9 @@ func (h Histogram) Quantile(q float64) time.Duration {
 
 // Accumulator sums untrusted Stats without allocating. Sums saturate instead of overflowing.
 type Accumulator struct {
-	latency          [buckets]uint32
 	busyMicros       uint64
 	requests, errors uint32
+	latency          [buckets]uint32
 }
 
 // maxBusy limits the busy time per request.
