@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"io"
-	"maps"
 	"net/http"
 	"os"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -253,11 +251,6 @@ func (b *body) end(c *conn) {
 		}
 	}
 	c.bw.WriteString("\r\n")
-}
-
-func sortedKeys(h http.Header) []string {
-	keys := slices.Sorted(maps.Keys(h))
-	return keys
 }
 
 // attach gives the body a connection whose head was written, and sends what is

@@ -1,7 +1,9 @@
 package gateway
 
 import (
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 )
 
@@ -26,7 +28,7 @@ func trails(key string) bool {
 // order, whether they were declared or, known once the body is read, were not.
 func (b *body) trailing() []string {
 	var keys []string
-	for _, k := range sortedKeys(b.trailer) {
+	for _, k := range slices.Sorted(maps.Keys(b.trailer)) {
 		if trails(k) && !b.hop[k] {
 			keys = append(keys, k)
 		}

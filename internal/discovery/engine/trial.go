@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 const (
@@ -150,15 +150,9 @@ func (t *term) past(ctx context.Context, name string, seconds int64) (evaluate.P
 // recorded are a service's transitions, in the order of their ticks: those of
 // the store, and sealed ones since.
 func (t *term) recorded(ctx context.Context, name string, since time.Time) (all []history.Record, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: history.KindTransition, Prefix: name + "."})
+	all, err = records.List[history.Record](ctx, t.p.cfg.Store, history.KindTransition, name+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
-	}
-	for _, d := range docs {
-		var x history.Record
-		if json.Unmarshal(d.Body, &x) == nil {
-			all = append(all, x)
-		}
 	}
 	all, err = t.archiver.Archive.Transitions(ctx, name, all, func(all []history.Record) bool { return oldest(all).After(since) })
 	if err != nil {
@@ -170,16 +164,15 @@ func (t *term) recorded(ctx context.Context, name string, since time.Time) (all 
 // earlier are the contracts that were in force before the present one, since
 // some time before the window: each until the second after it was replaced.
 func (t *term) earlier(ctx context.Context, name string, past evaluate.Past) (out []evaluate.Earlier, err error) {
-	docs, _, err := t.p.cfg.Store.List(ctx, store.Query{Kind: history.KindPolicy, Prefix: name + "."})
+	changes, err := records.List[history.Policy](ctx, t.p.cfg.Store, history.KindPolicy, name+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
 	}
 	t.mu.Lock()
 	sealed := t.sealedAt
 	t.mu.Unlock()
-	for _, d := range docs {
-		var p history.Policy
-		if json.Unmarshal(d.Body, &p) != nil || p.Service != name || p.What != "contract" || len(p.Before) == 0 {
+	for _, p := range changes {
+		if p.Service != name || p.What != "contract" || len(p.Before) == 0 {
 			continue
 		}
 		c := DefaultContract()
