@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
 // sql runs sqlite3 on the plant's store, as an operator may.
@@ -88,8 +90,8 @@ func TestRoutesDamagedInTheStoreAreRepairedWithinAPassAndNoRequestFails(t *testi
 		for i, s := range services {
 			callers[i].more(40)
 			p.agree(s, s+"-00002")
-			if out := p.must("events", s).stdout; strings.Count(out, "published again") != round+1 {
-				t.Errorf("the history of %s does not say each time that its routes were repaired:\n%s", s, out)
+			if p.countEvents(s, func(e event.Event) bool { return e.Reason == "RoutesRepaired" }) != round+1 {
+				t.Errorf("the history of %s does not say each time that its routes were repaired:\n%s", s, p.must("events", s).stdout)
 			}
 		}
 		if round == 0 {

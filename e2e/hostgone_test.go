@@ -6,6 +6,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
 func TestWhatAHostThatIsGoneForGoodRanIsPlacedOnTheOtherWithItsCapacity(t *testing.T) {
@@ -45,8 +47,8 @@ func TestWhatAHostThatIsGoneForGoodRanIsPlacedOnTheOtherWithItsCapacity(t *testi
 	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "on h2 (leaving): host-unreachable") {
 		t.Errorf("what it last said is not told from what is heard:\n%s", out)
 	}
-	if out := p.must("events", "hello").stdout; !strings.Contains(out, "lost is host h2") {
-		t.Errorf("the history does not say why:\n%s", out)
+	if p.countEvents("hello", func(e event.Event) bool { return e.Details["lost_hosts"] == "h2" }) == 0 {
+		t.Errorf("the history does not say why:\n%s", p.must("events", "hello").stdout)
 	}
 	c.more(100)
 	c.end()

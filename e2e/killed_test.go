@@ -11,7 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
+	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 )
 
 // steps of a deploy.
@@ -29,7 +31,7 @@ func TestControlKilledBeforeAndAfterTheRecordOfEachStepTheSameRevisionIsFinished
 			for i, step := range steps {
 				was, is := fmt.Sprintf("hello-%05d", i+1), fmt.Sprintf("hello-%05d", i+2)
 				c.expect(was, is)
-				death := f.at(t, fault, "event hello.", "deploy "+step+":")
+				death := f.at(t, fault, "event hello.", "StepDone deploy "+step)
 				p.deploys(p.deployArgs("hello", "--env", "STEP="+step), func() {
 					p.dies(p.control)
 					p.control.again()
@@ -107,7 +109,7 @@ func TestEachGatewayKilledWhileRoutesArePublishedTheDeployIsFinished(t *testing.
 	c := p.call("hello", 4, one("hello"))
 	n := 1
 	for _, gateway := range p.gateways {
-		for _, at := range []string{"published:", "deploy routes:"} {
+		for _, at := range []string{"RoutesPublished", "StepDone deploy routes"} {
 			was, is := fmt.Sprintf("hello-%05d", n), fmt.Sprintf("hello-%05d", n+1)
 			c.expect(was, is)
 			slow := f.late(t, time.Second, "event hello.", at)
@@ -115,7 +117,7 @@ func TestEachGatewayKilledWhileRoutesArePublishedTheDeployIsFinished(t *testing.
 				slow.hit(1)
 				gateway.kill()
 				eventually(t, "it is recorded while the gateway is away", func() bool {
-					return strings.Contains(p.must("events", "hello").stdout, at+" 100% to "+is)
+					return p.countEvents("hello", func(e event.Event) bool { return crashpoints.EventName(e) == at && e.Revision == is }) > 0
 				})
 
 				gateway.again()
@@ -250,4 +252,19 @@ func TestTheCommandKilledInMidDeployAndStartedAgainFollowsTheSameDeploy(t *testi
 		p.finished("hello", 1, i+2)
 	}
 	c.end()
+}
+
+// countEvents returns the number of the service's events that match.
+func (p *plant) countEvents(service string, match func(event.Event) bool) (n int) {
+	p.t.Helper()
+	events, err := historytest.Parse([]byte(p.must("events", service, "--limit", "1000", "-o", "json").stdout))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	for _, e := range events {
+		if match(e) {
+			n++
+		}
+	}
+	return n
 }

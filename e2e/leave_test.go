@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
 // liveOn are the service's instances that are live on a host.
@@ -92,8 +94,8 @@ func TestAHostThatEndsInOrderLosesNothingAndWhatItRanIsServedByOthersBeforeItsEn
 	hello.more(100)
 	hello.end()
 	solo.end()
-	if out := p.must("events", "hello").stdout; !strings.Contains(out, "host "+leaves.name+": its process ends") {
-		t.Errorf("the history does not say why:\n%s", out)
+	if p.countEvents("hello", func(e event.Event) bool { return e.Details["draining_hosts"] == leaves.name }) == 0 {
+		t.Errorf("the history does not say why:\n%s", p.must("events", "hello").stdout)
 	}
 	p.couldBe("hello")
 	p.couldBe("solo")

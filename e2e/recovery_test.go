@@ -28,10 +28,10 @@ func TestAfterEveryFailureGatewaysRoutesCatalogAndTheAnswerAgree(t *testing.T) {
 	whole.deploy("teardown")
 	padHistory(whole, "teardown", 490)
 	for name, scenario := range map[string]func(t *testing.T, p *plant, f *faults, name string){
-		"own":       failsOnce("deploy finalize:"),
-		"shared":    failsOnce("deploy finalize:", "--request-group", "workers"),
-		"exclusive": failsOnce("deploy finalize:", "--handover", "exclusive"),
-		"half-done": failsOnce("deploy ready:", "--handover", "exclusive"),
+		"own":       failsOnce("StepDone deploy finalize"),
+		"shared":    failsOnce("StepDone deploy finalize", "--request-group", "workers"),
+		"exclusive": failsOnce("StepDone deploy finalize", "--handover", "exclusive"),
+		"half-done": failsOnce("StepDone deploy ready", "--handover", "exclusive"),
 		"back-off":  rollbackInTheBackOff,
 		"record":    rollbackWhoseRecordFails,
 		"landed":    publishThatErrsAndLanded,
@@ -75,7 +75,7 @@ func failsOnce(record string, flags ...string) func(t *testing.T, p *plant, f *f
 		p.finished(name, 2, 2)
 		c.end()
 		turns := 1 // from one revision to the other; the failed try may end before a request comes by
-		if record == "deploy finalize:" {
+		if record == "StepDone deploy finalize" {
 			turns = 3
 		}
 		if got := c.order(); slices.Contains(flags, "exclusive") && (len(got) > turns+1 || got[0] != one(name) || got[len(got)-1] != two(name)) {
@@ -100,7 +100,7 @@ func deployTwice(p *plant, name string) *caller {
 // comes: the rollback stays.
 func rollbackInTheBackOff(t *testing.T, p *plant, f *faults, name string) {
 	c := deployTwice(p, name)
-	f.at(t, crashpoints.NotLanded, "event "+name+".", "deploy finalize:")
+	f.at(t, crashpoints.NotLanded, "event "+name+".", "StepDone deploy finalize")
 	c.expect(two(name), three(name))
 	p.fails("it failed, as the case asks for", p.deployArgs(name, "--env", "A=c")...)
 	p.agreeNow(name, two(name))
@@ -119,7 +119,7 @@ func rollbackInTheBackOff(t *testing.T, p *plant, f *faults, name string) {
 // what serves outlives the collector's grace.
 func rollbackWhoseRecordFails(t *testing.T, p *plant, f *faults, name string) {
 	c := deployTwice(p, name)
-	fault := f.at(t, crashpoints.NotLanded, "event "+name+".", "traffic record:")
+	fault := f.at(t, crashpoints.NotLanded, "event "+name+".", "StepDone traffic record")
 	c.expect(one(name), two(name))
 	p.fails("it failed, as the case asks for", "rollback", name)
 	fault.hit(1)
@@ -145,7 +145,7 @@ func publishThatErrsAndLanded(t *testing.T, p *plant, f *faults, name string) {
 		{two(name), p.deployArgs(name, "--env", "A=b")},
 		{one(name), []string{"rollback", name}},
 	} {
-		fault := f.at(t, crashpoints.Landed, "event "+name+".", "published:")
+		fault := f.at(t, crashpoints.Landed, "event "+name+".", "RoutesPublished")
 		c.expect(one(name), two(name))
 		p.must(x.args...)
 		fault.hit(1)

@@ -181,7 +181,7 @@ func (p *printer) instances(all []*fairleadv1.InstanceStatus) {
 	var rows [][]string
 	for _, i := range all {
 		detail := i.GetDetail()
-		if i.GetExitStatus() != "" {
+		if !strings.Contains(detail, i.GetExitStatus()) {
 			detail = strings.TrimPrefix(detail+"; "+i.GetExitStatus(), "; ")
 		}
 		rows = append(rows, []string{

@@ -537,10 +537,12 @@ type HeldView struct {
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Version string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	// Source is stream or disk; empty where no view is held yet.
-	Source        string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
-	Endpoints     uint32 `protobuf:"varint,4,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	Objection     string `protobuf:"bytes,5,opt,name=objection,proto3" json:"objection,omitempty"`
-	Refused       string `protobuf:"bytes,6,opt,name=refused,proto3" json:"refused,omitempty"`
+	Source    string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	Endpoints uint32 `protobuf:"varint,4,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Objection string `protobuf:"bytes,5,opt,name=objection,proto3" json:"objection,omitempty"`
+	Refused   string `protobuf:"bytes,6,opt,name=refused,proto3" json:"refused,omitempty"`
+	// The subscription was refused because of a capacity limit, not by policy.
+	OverCapacity  bool `protobuf:"varint,7,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,6 +619,13 @@ func (x *HeldView) GetRefused() string {
 	return ""
 }
 
+func (x *HeldView) GetOverCapacity() bool {
+	if x != nil {
+		return x.OverCapacity
+	}
+	return false
+}
+
 var File_fairlead_v1_agent_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_agent_proto_rawDesc = "" +
@@ -660,14 +669,15 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\adropped\x18\t \x01(\x04R\adropped\x12\x18\n" +
 	"\arefused\x18\n" +
 	" \x01(\x04R\arefused\x12\x14\n" +
-	"\x05notes\x18\v \x03(\tR\x05notes\"\xac\x01\n" +
+	"\x05notes\x18\v \x03(\tR\x05notes\"\xd1\x01\n" +
 	"\bHeldView\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12\x1c\n" +
 	"\tendpoints\x18\x04 \x01(\rR\tendpoints\x12\x1c\n" +
 	"\tobjection\x18\x05 \x01(\tR\tobjection\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\tR\arefused2\xd7\x01\n" +
+	"\arefused\x18\x06 \x01(\tR\arefused\x12#\n" +
+	"\rover_capacity\x18\a \x01(\bR\foverCapacity2\xd7\x01\n" +
 	"\fAgentService\x12;\n" +
 	"\x04Pick\x12\x18.fairlead.v1.PickRequest\x1a\x19.fairlead.v1.PickResponse\x12A\n" +
 	"\x06Report\x12\x1a.fairlead.v1.ReportRequest\x1a\x1b.fairlead.v1.ReportResponse\x12G\n" +

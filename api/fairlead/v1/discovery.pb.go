@@ -619,6 +619,8 @@ type ExplainInstanceResponse struct {
 	RequestStats *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
 	// The data behind why and evidence, which are for display only.
 	EvidenceSummary *EvidenceSummary `protobuf:"bytes,10,opt,name=evidence_summary,json=evidenceSummary,proto3" json:"evidence_summary,omitempty"`
+	// The rule that prevents ejection despite failed requests, such as peers-fail-too; or empty.
+	EjectionBlocker string `protobuf:"bytes,11,opt,name=ejection_blocker,json=ejectionBlocker,proto3" json:"ejection_blocker,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -721,6 +723,13 @@ func (x *ExplainInstanceResponse) GetEvidenceSummary() *EvidenceSummary {
 		return x.EvidenceSummary
 	}
 	return nil
+}
+
+func (x *ExplainInstanceResponse) GetEjectionBlocker() string {
+	if x != nil {
+		return x.EjectionBlocker
+	}
+	return ""
 }
 
 // RequestStats sums what all clients reported about an instance in the last 30 to 40 seconds. The
@@ -5706,7 +5715,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
 	"\x16ExplainInstanceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\xba\x03\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xe5\x03\n" +
 	"\x17ExplainInstanceResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\binstance\x18\x02 \x01(\v2\x1d.fairlead.v1.InstanceStandingR\binstance\x12\x10\n" +
@@ -5718,7 +5727,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x12>\n" +
 	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\x12G\n" +
 	"\x10evidence_summary\x18\n" +
-	" \x01(\v2\x1c.fairlead.v1.EvidenceSummaryR\x0fevidenceSummary\"\xcb\x01\n" +
+	" \x01(\v2\x1c.fairlead.v1.EvidenceSummaryR\x0fevidenceSummary\x12)\n" +
+	"\x10ejection_blocker\x18\v \x01(\tR\x0fejectionBlocker\"\xcb\x01\n" +
 	"\fRequestStats\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\rR\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\rR\x06errors\x12+\n" +

@@ -107,10 +107,12 @@ type ResolveResponse struct {
 	Shares []*RouteShare `protobuf:"bytes,15,rep,name=shares,proto3" json:"shares,omitempty"`
 	Tags   []*RouteTag   `protobuf:"bytes,16,rep,name=tags,proto3" json:"tags,omitempty"`
 	// One of http, http2, grpc and tcp.
-	Protocol      string            `protobuf:"bytes,17,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	Owner         string            `protobuf:"bytes,18,opt,name=owner,proto3" json:"owner,omitempty"`
-	Labels        map[string]string `protobuf:"bytes,19,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Region        string            `protobuf:"bytes,20,opt,name=region,proto3" json:"region,omitempty"`
+	Protocol string            `protobuf:"bytes,17,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Owner    string            `protobuf:"bytes,18,opt,name=owner,proto3" json:"owner,omitempty"`
+	Labels   map[string]string `protobuf:"bytes,19,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Region   string            `protobuf:"bytes,20,opt,name=region,proto3" json:"region,omitempty"`
+	// The subscription was refused because of a capacity limit, not by policy.
+	OverCapacity  bool `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -285,6 +287,13 @@ func (x *ResolveResponse) GetRegion() string {
 	return ""
 }
 
+func (x *ResolveResponse) GetOverCapacity() bool {
+	if x != nil {
+		return x.OverCapacity
+	}
+	return false
+}
+
 // ResolvedEndpoint is an instance as its callers see it.
 type ResolvedEndpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -414,7 +423,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x83\x06\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xa8\x06\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -436,7 +445,8 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\bprotocol\x18\x11 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x12 \x01(\tR\x05owner\x12@\n" +
 	"\x06labels\x18\x13 \x03(\v2(.fairlead.v1.ResolveResponse.LabelsEntryR\x06labels\x12\x16\n" +
-	"\x06region\x18\x14 \x01(\tR\x06region\x1a9\n" +
+	"\x06region\x18\x14 \x01(\tR\x06region\x12#\n" +
+	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x02\n" +

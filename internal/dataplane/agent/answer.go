@@ -25,6 +25,7 @@ func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.Res
 		m = wire.ResolvedProto(r.View)
 	}
 	m.Source, m.Connected, m.Age, m.Objection, m.Refused = r.Source, r.Connected, durationpb.New(r.Age), r.Objection, r.Refused
+	m.OverCapacity = r.Crowded
 	for _, e := range m.GetEndpoints() {
 		for _, x := range r.Ejected {
 			e.Ejected = e.GetEjected() || x.ID == e.GetInstance()
@@ -150,6 +151,7 @@ func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetA
 	for _, v := range s.Services {
 		m.Views = append(m.Views, &fairleadv1.HeldView{
 			Service: v.Service, Version: wire.VersionText(v.ViewStatus.Version), Source: v.Source, Endpoints: uint32(v.Endpoints), Objection: v.Objection, Refused: v.Refused,
+			OverCapacity: v.Crowded,
 		})
 	}
 	return connect.NewResponse(m), nil

@@ -49,6 +49,7 @@ func (c *collectSaga) stopCollected(ctx context.Context, r *saga.Run) error {
 			text += fmt.Sprintf(", %d more when their host is back", left)
 		}
 		r.Text("%s", text)
+		r.SetDetails(details{"collected": name})
 		return nil
 	}
 	left, err := c.stopper.stopWithdrawn(ctx, r, rev.Value, "it left the revision")
@@ -66,6 +67,7 @@ func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	rev := s.Revision(r.Record.Subject)
 	if !rev.Exists() || s.Catalog.Value.KeepsRunning(r.Record.Subject) || s.IsFailedRelease(r.Record.Subject) {
 		r.Text("nothing to retire")
+		r.SetDetails(nil) // an earlier try of this step may have set them
 		return nil
 	}
 	if rev.Value.State == service.RevisionRetired {
@@ -75,5 +77,6 @@ func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	rev.Value.State = service.RevisionRetired
 	r.Stage(putRevision(rev), checkDoc(service.KindCatalog, c.op.service, s.Catalog))
 	r.Text("%s is retired", rev.Value.Name)
+	r.SetDetails(details{"collected": rev.Value.Name})
 	return nil
 }

@@ -280,7 +280,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances = len(rev.Value.Slots)
 	c.Value.Round = max(c.Value.Round, rev.Value.Round)
-	r.Text("%s", c.Value.Serving())
+	reportServing(r, c.Value)
 	r.Stage(putRevision(rev), putCatalog(c), checkDoc(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
 }

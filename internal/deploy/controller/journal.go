@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -68,6 +69,7 @@ func told(before, after saga.Record) (out alert.List) {
 	for i, s := range after.Steps {
 		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
 			out.Add("StepDone", "{kind} {step}: {result}", after.Kind, s.Name, s.Text)
+			maps.Copy(out[len(out)-1].Details, s.Details)
 		}
 	}
 	if after.Held != "" && after.Held != before.Held {

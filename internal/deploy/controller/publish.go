@@ -49,7 +49,7 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Ro
 	r.Effect("published", service.PlanText(plan))
 	r.Stage(
 		p.routesWrite(s, plan, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
-		p.op.event(r.Record, "routes", alert.New("RoutesPublished", "published: {routes}", service.PlanText(plan))),
+		p.op.event(r.Record, "routes", routesPublished(plan)),
 	)
 	if err := r.Checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot publish the routes: %w", err)
@@ -177,4 +177,17 @@ func (p *publisher) behind() []string {
 		}
 	}
 	return out
+}
+
+// routesPublished describes a plan. The "routed" detail lists the revisions that requests can reach.
+func routesPublished(plan routetable.Route) alert.Alert {
+	var routed []string
+	for _, s := range plan.Splits {
+		if !s.Hold {
+			routed = append(routed, s.Revision)
+		}
+	}
+	a := alert.New("RoutesPublished", "published: {routes}", service.PlanText(plan))
+	a.Details["routed"] = strings.Join(routed, ", ")
+	return a
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -274,7 +275,7 @@ func describe(s service.Slot, i workload.Instance) string {
 	if i.Restarts > 0 {
 		text += fmt.Sprintf(" after %d restarts", i.Restarts)
 	}
-	if i.ExitStatus != "" {
+	if !strings.Contains(i.Detail, i.ExitStatus) {
 		text += ", " + i.ExitStatus
 	}
 	if i.Detail != "" {

@@ -79,6 +79,10 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		text += fmt.Sprintf("; host %s: %s", host, w.Drains(host))
 	}
 	r.Text("%s", text)
+	r.SetDetails(details{
+		"lost_hosts":     strings.Join(slices.Sorted(maps.Keys(gone)), ", "),
+		"draining_hosts": strings.Join(slices.Sorted(maps.Keys(drains)), ", "),
+	})
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -106,6 +107,18 @@ func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	c.Value = s.Record(parts, latest, time.Now(), t.warm)
 	c.Value.Hosts = s.Asks(latest).HostsOf()
 	r.Stage(putCatalog(c), checkDoc(service.KindRoutes, t.op.service, s.Routes), checkDoc(service.KindDesired, t.op.service, s.Desired))
-	r.Text("%s", c.Value.Serving())
+	reportServing(r, c.Value)
 	return nil
+}
+
+// reportServing records the revisions that receive traffic as the result of the current step.
+func reportServing(r *saga.Run, c service.Catalog) {
+	var serving []string
+	for _, p := range c.Traffic {
+		if p.Percent > 0 {
+			serving = append(serving, p.Revision)
+		}
+	}
+	r.Text("%s", c.Serving())
+	r.SetDetails(details{"serving": strings.Join(serving, ", ")})
 }

@@ -125,7 +125,7 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (o
 		out = append(out, line(i.Host, e.w.ProcessState(i)).
 			AndIf(i.Pid != 0, ", pid {pid}", i.Pid).
 			AndIf(i.Restarts > 0, ", restarts {restarts}", i.Restarts).
-			AndIf(i.Detail != "", ", {detail}", i.Detail).
+			AndIf(i.Detail != "" && i.Detail != i.ExitStatus, ", {detail}", i.Detail).
 			AndIf(i.ExitStatus != "", " ({exit_status})", i.ExitStatus).
 			AndIf(!h.Heard(), "; last reported {last_state} {last_seen} ago", i.State, h.Silent))
 	}

@@ -72,6 +72,8 @@ type Step struct {
 	Text  string        `json:"text,omitempty"`
 	Began time.Time     `json:"began,omitzero"`
 	Took  time.Duration `json:"took,omitempty"`
+	// Details holds machine-readable results. Clones share the map, so it is never modified.
+	Details map[string]string `json:"details,omitempty"`
 }
 
 // Open says that the saga has not ended.

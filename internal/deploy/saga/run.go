@@ -23,6 +23,9 @@ func (r *Run) Text(format string, args ...any) {
 	r.Record.Steps[r.step].Text = fmt.Sprintf(format, args...)
 }
 
+// SetDetails replaces the machine-readable results of the current step.
+func (r *Run) SetDetails(details map[string]string) { r.Record.Steps[r.step].Details = details }
+
 // Stage adds what the journal makes durable in one with the record's next save.
 func (r *Run) Stage(x ...any) { r.staged = append(r.staged, x...) }
 

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -257,4 +259,26 @@ func TestASlowStoreDelaysNoViewAndTheRecordSaysSo(t *testing.T) {
 func (l *leading) firstTick() (n int64) {
 	l.peek(func(t *term) { n = t.eval.Now() - int64(t.sealed) + 1 })
 	return n
+}
+
+func TestStandings_IncludeRequestStatsAndEvidence(t *testing.T) {
+	inRegion(t, func(r *rig) {
+		r.hosts.run(1)
+		l := r.begin()
+		defer l.stop()
+		time.Sleep(10*time.Second + 300*time.Millisecond)
+		timing := &outcome.Timing{BusyMicros: 500, Latency: outcome.Histogram{9*32 + 2}}
+		l.Reporter("gateway/a").Take(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
+		time.Sleep(time.Second)
+		all, _ := l.Standings("s")
+		if len(all) != 1 {
+			t.Fatalf("got %d instances, want 1", len(all))
+		}
+		if s := all[0].Stats; s.Requests != 10 || s.Errors != 1 || s.BusyMicros != 500 || !slices.Equal(s.Latency, timing.Latency) {
+			t.Errorf("stats = %+v", s)
+		}
+		if s := all[0].Account.Summary; s.Requests != 10 || s.Errors != 100 || s.Reporters != 1 || s.OutcomeAge != 0 {
+			t.Errorf("summary = %+v", s)
+		}
+	})
 }

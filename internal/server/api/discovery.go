@@ -106,6 +106,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	out := &fairleadv1.ExplainInstanceResponse{
 		Service: name, Instance: standingTo(s, w), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
 		RequestStats: requestStatsTo(s.Stats), EvidenceSummary: evidenceTo(s.Account.Summary),
+		EjectionBlocker: string(s.Account.Blocker),
 	}
 	out.View, out.ViewHolders = viewHolders(a.views, name)
 	out.Guards = guardsTo(a.discovery.Guards(name))

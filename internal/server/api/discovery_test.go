@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
@@ -331,6 +333,30 @@ func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 		if got.GetRequests() != 105 || got.GetErrors() != 5 || got.GetBusy().AsDuration() <= 0 ||
 			got.GetP50().AsDuration() != time.Millisecond || got.GetP99().AsDuration() != 16*time.Millisecond {
 			t.Errorf("got %v", got)
+		}
+	})
+}
+
+func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *world) {
+		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
+		s.Account.Blocker = eligibility.PeersFailToo
+		s.Account.Summary = eligibility.Summary{
+			ProbeAge: 2, SelfAge: -1, ProbeFailures: 100, Errors: 400, PeerErrors: 250,
+			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
+		}
+		w.seeing(&believed{observing: true, standings: []engine.Standing{s}})
+		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := &fairleadv1.EvidenceSummary{
+			ProbeAge: durationpb.New(2 * time.Second), OutcomeAge: durationpb.New(0),
+			ProbeFailureRatio: 0.1, ErrorRatio: 0.4, PeerErrorRatio: 0.25,
+			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
+		}
+		if !proto.Equal(r.Msg.GetEvidenceSummary(), want) || r.Msg.GetEjectionBlocker() != "peers-fail-too" {
+			t.Errorf("got %v, want %v and peers-fail-too", r.Msg, want)
 		}
 	})
 }

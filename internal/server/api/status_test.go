@@ -183,7 +183,8 @@ func TestEventsAreTheNewestInTheirOrderAndNameNoValue(t *testing.T) {
 		w.put(event.KindEvent, "hello.1", event.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
 		w.put(event.KindEvent, "hello-b.1", event.Event{Service: "hello-b", At: time.Unix(1, 0), Kind: "step", Text: "another's"})
 		r, err := w.services.ListEvents(w.ctx, connect.NewRequest(&fairleadv1.ListEventsRequest{Service: "hello"}))
-		if err != nil || len(r.Msg.Events) != 2 || r.Msg.Events[0].Text != "first" || r.Msg.Events[1].Text != "deploy asked for by ann" {
+		if err != nil || len(r.Msg.Events) != 2 || r.Msg.Events[0].Text != "first" || r.Msg.Events[1].Reason != "ChangeRequested" ||
+			r.Msg.Events[1].Details["change"] != "deploy" || r.Msg.Events[1].Details["by"] != "ann" {
 			t.Errorf("got %v, %v", r, err)
 		}
 		r, err = w.services.ListEvents(w.ctx, connect.NewRequest(&fairleadv1.ListEventsRequest{Service: "hello", Limit: 1}))

@@ -117,7 +117,7 @@ func TestARollbackSaysWhatItWillChooseAndThenChoosesThat(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m := dry.Msg; m.Revision != "hello-00001" || !m.Warm || m.Generation != 2 || !strings.Contains(m.Reason, "before hello-00002") {
+		if m := dry.Msg; m.Revision != "hello-00001" || !m.Warm || m.Generation != 2 || m.ReasonCode != "ServedBefore" {
 			t.Errorf("chose %v", m)
 		}
 		_, err = w.services.RollbackService(w.ctx, connect.NewRequest(&fairleadv1.RollbackServiceRequest{Service: "hello", ExpectedRevision: "hello-00002"}))

@@ -20,7 +20,7 @@ type Rule struct {
 	ID string `json:"id"`
 	// Call is what the call's name has to contain, each of them. An Apply's
 	// name is "apply" and then each write as "KIND NAME", with a minus where it
-	// deletes; a line of history is followed by its text.
+	// deletes; an event is followed by its [EventName].
 	Call  []string `json:"call"`
 	Fault Fault    `json:"fault"`
 	// Always: at each such call while the rule is in the file; else at the
@@ -59,7 +59,7 @@ func (r *Rules) names(a store.Apply) string {
 		b.WriteString(w.Kind + " " + w.Name)
 		var e event.Event
 		if w.Kind == event.KindEvent && json.Unmarshal(w.Body, &e) == nil {
-			b.WriteString(": " + e.Text)
+			b.WriteString(": " + EventName(e))
 		}
 	}
 	return b.String()
@@ -139,4 +139,9 @@ func (r *Rules) note(rule Rule, call string) (used bool, err error) {
 func (r *Rules) late(d time.Duration) bool {
 	time.Sleep(d)
 	return true
+}
+
+// EventName identifies an event by reason, operation and step: for example, "StepDone deploy ready".
+func EventName(e event.Event) string {
+	return strings.TrimSpace(string(e.Reason) + " " + e.Details["kind"] + " " + e.Details["step"])
 }

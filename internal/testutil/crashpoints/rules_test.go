@@ -30,7 +30,7 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 	n := 0
 	apply := func(s store.Store) error {
 		n++
-		event := store.Write{Key: store.Key{Kind: event.KindEvent, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"text":"deploy routes: all"}`)}
+		event := store.Write{Key: store.Key{Kind: event.KindEvent, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"reason":"StepDone","details":{"kind":"deploy","step":"routes"}}`)}
 		saga := store.Write{Key: store.Key{Kind: service.KindSaga, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{}`)}
 		_, err := s.Apply(t.Context(), store.Apply{ID: event.Key.Name, Writes: []store.Write{saga, event}})
 		return err
@@ -38,14 +38,14 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 	if err := apply(process()); err != nil {
 		t.Fatalf("without a file: %v", err)
 	}
-	write(`[{"id":"r1","call":["event hello.","deploy routes:"],"fault":"crash after"},{"id":"r2","call":["deploy finalize:"],"fault":"crash before"}]`)
+	write(`[{"id":"r1","call":["event hello.","StepDone deploy routes"],"fault":"crash after"},{"id":"r2","call":["StepDone deploy finalize"],"fault":"crash before"}]`)
 	if err := apply(process()); !errors.Is(err, crashpoints.ErrDead) || died != 1 {
 		t.Errorf("it did not die: %v", err)
 	}
 	if err := apply(process()); err != nil || died != 1 {
 		t.Errorf("the process that follows: %v, %d died", err, died)
 	}
-	write(`[{"id":"r3","call":["deploy routes:"],"fault":"error that landed","always":true}]`)
+	write(`[{"id":"r3","call":["StepDone deploy routes"],"fault":"error that landed","always":true}]`)
 	for range 2 {
 		if err := apply(process()); !errors.Is(err, crashpoints.ErrFault) {
 			t.Errorf("always: %v", err)

@@ -1,13 +1,12 @@
 // Package historytest reads a service's history, as it is stored and as
 // `fairlead events` shows it, and refuses an order of events that cannot be.
-// It knows nothing but the lines, so that harnesses in virtual time and tests
+// It reads only reasons and details, so that harnesses in virtual time and tests
 // of processes are judged by one automaton. Read [Check] first.
 package historytest
 
 import (
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,51 +62,57 @@ type deploy struct {
 	over       string // how it ended
 }
 
-var (
-	stepLine = regexp.MustCompile(`^(deploy|traffic|scale|restart|collect|delete) (\w+): ?(.*)$`)
-	failLine = regexp.MustCompile(`^(deploy|traffic|scale|restart|collect|delete) (?:(failed) at \w*: |(waits) \S+ for its next attempt$|(ended): )`)
-	heldLine = regexp.MustCompile(`^(deploy|traffic): it is paused before \w+`)
-	leads    = regexp.MustCompile(`(held: )?\d+% to (\S+?)(?: \(tag [^)]*\))?(?:,|$)`)
-	serves   = regexp.MustCompile(`(\S+) serves `)
-)
-
 func (h *history) take(e event.Event) error {
-	switch e.Kind {
-	case "desired":
-		if strings.HasPrefix(e.Text, "delete") {
-			h.deleted = max(h.deleted, e.Generation)
-		}
-		return nil
-	case "repair":
-		if strings.HasSuffix(e.Text, "published again") {
-			h.routed = h.recorded
-		}
-		return nil
-	case "store":
-		return nil // a restore can be recorded at any time
-	case "needs-operator":
+	switch e.Reason {
+	case "DeleteRequested":
+		h.deleted = max(h.deleted, e.Generation)
+	case "RoutesRepaired":
+		h.routed = h.recorded
+	case "NeedsOperator", "NeedsOperatorResolved":
 		return h.needed(e)
-	case "instance", "alarm":
-		return nil // it may end, and its health may alarm, at any time
-	case "routes":
+	case "RoutesPublished":
 		return h.published(e)
-	case "step":
-		if m := failLine.FindStringSubmatch(e.Text); m != nil {
-			return h.failed(e, m[1], m[2]+m[3]+m[4])
-		}
-		if m := stepLine.FindStringSubmatch(e.Text); m != nil {
-			return h.done(e, m[1], m[2], m[3])
-		}
-		if heldLine.MatchString(e.Text) {
-			return nil
+	case "StepDone", "StepFailed", "RetryScheduled", "OperationEnded", "OperationPaused":
+		return h.operation(e)
+	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
+		"StoreRestored", "GatewayRouteDrift", "InstanceExited":
+	// Valid at any time.
+	default:
+		// Discovery alerts have their own reasons and are also valid at any time.
+		if e.Kind != "alarm" || e.Reason == "" {
+			return fmt.Errorf("unknown reason %q", e.Reason)
 		}
 	}
-	return fmt.Errorf("it is of no kind that is known")
+	return nil
+}
+
+// operation checks an event that reports the progress of an operation.
+func (h *history) operation(e event.Event) error {
+	switch kind := e.Details["kind"]; {
+	case !slices.Contains([]string{"deploy", "traffic", "scale", "restart", "collect", "delete"}, kind):
+		return fmt.Errorf("unknown operation %q", kind)
+	case e.Reason == "StepDone":
+		return h.done(e, kind, e.Details["step"])
+	case e.Reason != "OperationPaused":
+		return h.failed(e, kind)
+	case kind != "deploy" && kind != "traffic":
+		return fmt.Errorf("a %s operation cannot be paused", kind)
+	}
+	return nil
+}
+
+// revisions returns the list in a required detail.
+func revisions(e event.Event, key string) ([]string, error) {
+	list, ok := e.Details[key]
+	if !ok {
+		return nil, fmt.Errorf("missing detail %q", key)
+	}
+	return strings.Fields(strings.ReplaceAll(list, ",", " ")), nil
 }
 
 // needed takes that an operator is needed, or is no more.
 func (h *history) needed(e event.Event) error {
-	ends := strings.HasPrefix(e.Text, "needs no operator any more")
+	ends := e.Reason == "NeedsOperatorResolved"
 	if ends && h.whole && !h.needs {
 		return fmt.Errorf("an operator was not needed")
 	}
@@ -135,19 +140,19 @@ func (h *history) of(e event.Event) (*deploy, error) {
 }
 
 // done takes a step that is done.
-func (h *history) done(e event.Event, kind, step, text string) error {
+func (h *history) done(e event.Event, kind, step string) error {
 	switch {
 	case kind == "deploy":
-		return h.deployed(e, slices.Index(steps[:], step), text)
+		return h.deployed(e, slices.Index(steps[:], step))
 	case kind == "traffic" && step == "record":
-		h.record(text)
-	case kind == "collect" && (strings.HasSuffix(text, "is retired") || strings.Contains(text, "instance")):
+		return h.record(e)
+	case kind == "collect" && e.Details["collected"] != "":
 		return h.collected(e)
 	}
 	return nil
 }
 
-func (h *history) deployed(e event.Event, step int, text string) error {
+func (h *history) deployed(e event.Event, step int) error {
 	if step == 0 {
 		return h.minted(e)
 	}
@@ -170,7 +175,7 @@ func (h *history) deployed(e event.Event, step int, text string) error {
 	d.at, d.attempt, d.waiting = step, e.Attempt, false
 	if step == finalize {
 		d.over = "it is finalized"
-		h.record(text)
+		return h.record(e)
 	}
 	return nil
 }
@@ -193,8 +198,8 @@ func (h *history) minted(e event.Event) error {
 }
 
 // failed takes how an attempt ended.
-func (h *history) failed(e event.Event, kind, how string) error {
-	if kind == "traffic" && how != "failed" {
+func (h *history) failed(e event.Event, kind string) error {
+	if kind == "traffic" && e.Reason != "StepFailed" {
 		h.routed = h.recorded // it is put back
 	}
 	if kind != "deploy" {
@@ -204,11 +209,11 @@ func (h *history) failed(e event.Event, kind, how string) error {
 	if d == nil {
 		return err
 	}
-	d.attempt, d.failing, d.waiting = e.Attempt, how == "failed", how == "waits"
-	if how == "ended" {
-		d.over = e.Text
+	d.attempt, d.failing, d.waiting = e.Attempt, e.Reason == "StepFailed", e.Reason == "RetryScheduled"
+	if e.Reason == "OperationEnded" {
+		d.over = string(e.Reason)
 	}
-	if how != "failed" {
+	if e.Reason != "StepFailed" {
 		h.routed = h.recorded
 	}
 	return nil
@@ -216,36 +221,30 @@ func (h *history) failed(e event.Event, kind, how string) error {
 
 // published takes a plan: it may lead to what is ready, and to what was finalized.
 func (h *history) published(e event.Event) error {
-	plan, ok := strings.CutPrefix(e.Text, "published: ")
-	if !ok {
-		return fmt.Errorf("it says nothing of what is published")
+	routed, err := revisions(e, "routed")
+	if err != nil {
+		return err
 	}
-	h.routed = nil
-	for _, m := range leads.FindAllStringSubmatch(plan, -1) {
-		if m[1] != "" {
-			continue // held: nobody is led there
-		}
-		h.routed = append(h.routed, m[2])
-		d := h.deploys[m[2]]
+	h.routed = routed
+	for _, name := range routed {
+		d := h.deploys[name]
 		switch {
 		case d == nil && h.whole:
-			return fmt.Errorf("requests are led to %s, which was never minted in this life of the service", m[2])
+			return fmt.Errorf("requests are led to %s, which was never minted in this life of the service", name)
 		case d == nil:
-		case m[2] == e.Revision && (d.at < ready || d.failing || d.waiting && e.Attempt == d.attempt):
-			return fmt.Errorf("requests are led to %s, which is not ready", m[2])
-		case m[2] != e.Revision && d.at < finalize:
-			return fmt.Errorf("requests are led to %s, whose deploy is not finalized", m[2])
+		case name == e.Revision && (d.at < ready || d.failing || d.waiting && e.Attempt == d.attempt):
+			return fmt.Errorf("requests are led to %s, which is not ready", name)
+		case name != e.Revision && d.at < finalize:
+			return fmt.Errorf("requests are led to %s, whose deploy is not finalized", name)
 		}
 	}
 	return nil
 }
 
-func (h *history) record(text string) {
-	h.recorded = nil
-	for _, m := range serves.FindAllStringSubmatch(text, -1) {
-		h.recorded = append(h.recorded, m[1])
-	}
+func (h *history) record(e event.Event) (err error) {
+	h.recorded, err = revisions(e, "serving")
 	h.routed = h.recorded
+	return err
 }
 
 func (h *history) collected(e event.Event) error {

@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 )
 
-// log reads lines of: generation revision attempt kind | text. A dash is no revision.
+// log reads lines of: generation revision attempt kind | reason key=value...
+// A dash is no revision.
 func log(t *testing.T, lines string) []event.Event {
 	var out []event.Event
 	for _, line := range strings.Split(strings.TrimSpace(lines), "\n") {
@@ -18,7 +20,13 @@ func log(t *testing.T, lines string) []event.Event {
 		if _, err := fmt.Sscanf(head, "%d %s %d %s", &e.Generation, &e.Revision, &e.Attempt, &e.Kind); err != nil {
 			t.Fatalf("%q: %v", line, err)
 		}
-		if e.Text = text; e.Revision == "-" {
+		fields := strings.Fields(text)
+		e.Reason, e.Details = alert.Reason(fields[0]), map[string]string{}
+		for _, field := range fields[1:] {
+			key, value, _ := strings.Cut(field, "=")
+			e.Details[key] = value
+		}
+		if e.Revision == "-" {
 			e.Revision = ""
 		}
 		out = append(out, e)
@@ -29,58 +37,58 @@ func log(t *testing.T, lines string) []event.Event {
 // served is a first revision that serves, and begun a second that is ready.
 const (
 	served = `
-		1 x-00001 1 step | deploy queue: revision x-00001 for generation 1
-		1 x-00001 1 step | deploy install: 1 instance on 1 host
-		1 x-00001 1 step | deploy instances: 1 instance on 1 host
-		1 x-00001 1 step | deploy ready: 1 instance live for 3s
-		1 x-00001 1 routes | published: 100% to x-00001
-		1 x-00001 1 step | deploy routes: 100% to x-00001; acknowledged by 2 of 2 gateways
-		1 x-00001 1 step | deploy finalize: x-00001 serves all traffic`
+		1 x-00001 1 step | StepDone kind=deploy step=queue
+		1 x-00001 1 step | StepDone kind=deploy step=install
+		1 x-00001 1 step | StepDone kind=deploy step=instances
+		1 x-00001 1 step | StepDone kind=deploy step=ready
+		1 x-00001 1 routes | RoutesPublished routed=x-00001
+		1 x-00001 1 step | StepDone kind=deploy step=routes
+		1 x-00001 1 step | StepDone kind=deploy step=finalize serving=x-00001`
 	begun = served + `
-		2 - 0 desired | deploy asked for by ann
-		2 x-00002 1 step | deploy queue: revision x-00002 for generation 2
-		2 x-00002 1 step | deploy install: 1 instance on 1 host
-		2 x-00002 1 step | deploy instances: 1 instance on 1 host`
+		2 - 0 desired | ChangeRequested
+		2 x-00002 1 step | StepDone kind=deploy step=queue
+		2 x-00002 1 step | StepDone kind=deploy step=install
+		2 x-00002 1 step | StepDone kind=deploy step=instances`
 	second = begun + `
-		2 x-00002 1 step | deploy ready: 1 instance live for 3s
-		2 x-00002 1 routes | published: 100% to x-00002
-		2 x-00002 1 step | deploy routes: 100% to x-00002; acknowledged by 2 of 2 gateways
-		2 x-00002 1 step | deploy finalize: x-00002 serves all traffic`
+		2 x-00002 1 step | StepDone kind=deploy step=ready
+		2 x-00002 1 routes | RoutesPublished routed=x-00002
+		2 x-00002 1 step | StepDone kind=deploy step=routes
+		2 x-00002 1 step | StepDone kind=deploy step=finalize serving=x-00002`
 	failed = begun + `
-		2 x-00002 1 step | deploy failed at ready: 0 of 1 instances stayed live
-		2 x-00002 1 step | deploy waits 30s for its next attempt`
+		2 x-00002 1 step | StepFailed kind=deploy
+		2 x-00002 1 step | RetryScheduled kind=deploy`
 )
 
 func TestAHistoryThatCanBeIsAllowed(t *testing.T) {
 	for name, lines := range map[string]string{
 		"two deploys and the collection of the first": second + `
-			2 x-00001 1 step | collect stop: 1 instance stopped
-			2 x-00001 1 step | collect retire: x-00001 is retired`,
+			2 x-00001 1 step | StepDone kind=collect step=stop collected=x-00001
+			2 x-00001 1 step | StepDone kind=collect step=retire collected=x-00001`,
 		"what left a revision that serves is stopped": second + `
-			2 x-00002 1 step | collect stop: what had left it is stopped
-			2 x-00002 1 step | collect retire: nothing to retire`,
+			2 x-00002 1 step | StepDone kind=collect step=stop
+			2 x-00002 1 step | StepDone kind=collect step=retire`,
 		"a second attempt that does its steps again": failed + `
-			3 x-00002 2 step | deploy install: 1 instance on 1 host
-			3 x-00002 2 step | deploy instances: 1 instance on 1 host
-			3 x-00002 2 step | deploy ready: 1 instance live for 3s`,
+			3 x-00002 2 step | StepDone kind=deploy step=install
+			3 x-00002 2 step | StepDone kind=deploy step=instances
+			3 x-00002 2 step | StepDone kind=deploy step=ready`,
 		"an attempt that waits is ended": failed + `
-			2 x-00002 1 step | deploy failed at ready: aborted: generation 3 ended what was asked for until then
-			2 x-00002 1 step | deploy ended: aborted: generation 3 ended what was asked for until then
-			3 x-00002 1 step | collect stop: 0 instances stopped
-			3 x-00002 1 step | collect retire: x-00002 is retired`,
+			2 x-00002 1 step | StepFailed kind=deploy
+			2 x-00002 1 step | OperationEnded kind=deploy
+			3 x-00002 1 step | StepDone kind=collect step=stop collected=x-00002
+			3 x-00002 1 step | StepDone kind=collect step=retire collected=x-00002`,
 		"an exclusive handover": begun + `
-			2 x-00002 1 routes | published: held: 100% to x-00002`,
+			2 x-00002 1 routes | RoutesPublished routed=`,
 		"a deploy under pinned traffic": begun + `
-			2 x-00002 1 step | deploy ready: 1 instance live for 3s
-			2 x-00002 1 routes | published: 100% to x-00001, 0% to x-00002 (tag new)`,
+			2 x-00002 1 step | StepDone kind=deploy step=ready
+			2 x-00002 1 routes | RoutesPublished routed=x-00001,x-00002`,
 		"a rollback, a repair and a pause": second + `
-			3 - 1 routes | published: 90% to x-00001, 10% to x-00002 (tag new)
-			3 - 1 step | traffic capacity: everything runs
-			3 - 1 step | traffic publish: 90% to x-00001, 10% to x-00002 (tag new); acknowledged by 2 of 2 gateways
-			3 - 1 step | traffic record: x-00001 serves 90%, x-00002 serves 10%
-			3 - 0 repair | the routes (no traffic) differ from the catalog (100% to x-00001): published again
-			4 - 1 step | traffic: it is paused before publish; it goes on by: fairlead rollout resume x
-			4 - 1 step | scale place: 1 wanted: 0 added, 0 to stop`,
+			3 - 1 routes | RoutesPublished routed=x-00001,x-00002
+			3 - 1 step | StepDone kind=traffic step=capacity
+			3 - 1 step | StepDone kind=traffic step=publish
+			3 - 1 step | StepDone kind=traffic step=record serving=x-00001,x-00002
+			3 - 0 repair | RoutesRepaired
+			4 - 1 step | OperationPaused kind=traffic
+			4 - 1 step | StepDone kind=scale step=place`,
 	} {
 		if err := historytest.Check(log(t, lines)); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -91,64 +99,68 @@ func TestAHistoryThatCanBeIsAllowed(t *testing.T) {
 func TestAHistoryThatCannotBeIsRefused(t *testing.T) {
 	for _, tc := range []struct{ lines, says string }{
 		{begun + `
-			2 x-00002 1 routes | published: 100% to x-00002`, "x-00002, which is not ready"},
+			2 x-00002 1 routes | RoutesPublished routed=x-00002`, "x-00002, which is not ready"},
 		{begun + `
-			2 x-00002 1 step | deploy routes: 100% to x-00002; acknowledged by 2 of 2 gateways`, "routes is done before ready"},
+			2 x-00002 1 step | StepDone kind=deploy step=routes`, "routes is done before ready"},
 		{failed + `
-			2 x-00002 1 routes | published: 100% to x-00002`, "which is not ready"},
+			2 x-00002 1 routes | RoutesPublished routed=x-00002`, "which is not ready"},
 		{begun + `
-			3 - 1 routes | published: 50% to x-00001, 50% to x-00002`, "whose deploy is not finalized"},
+			3 - 1 routes | RoutesPublished routed=x-00001,x-00002`, "whose deploy is not finalized"},
 		{second + `
-			3 - 1 routes | published: 100% to x-00007`, "x-00007, which was never minted"},
+			3 - 1 routes | RoutesPublished routed=x-00007`, "x-00007, which was never minted"},
 		{second + `
-			2 x-00002 1 step | collect stop: 1 instance stopped`, "x-00002 is collected, and requests are led to it"},
+			2 x-00002 1 step | StepDone kind=collect step=stop collected=x-00002`, "x-00002 is collected, and requests are led to it"},
 		{second + `
-			3 - 1 routes | published: held: 100% to x-00001
-			3 x-00002 1 step | collect retire: x-00002 is retired`, "x-00002 is collected, and the catalog has it"},
+			3 - 1 routes | RoutesPublished routed=
+			3 x-00002 1 step | StepDone kind=collect step=retire collected=x-00002`, "x-00002 is collected, and the catalog has it"},
 		{second + `
-			3 - 1 routes | published: 100% to x-00001
-			3 x-00001 1 step | collect retire: x-00001 is retired`, "x-00001 is collected, and requests are led to it"},
+			3 - 1 routes | RoutesPublished routed=x-00001
+			3 x-00001 1 step | StepDone kind=collect step=retire collected=x-00001`, "x-00001 is collected, and requests are led to it"},
 		{failed + `
-			2 x-00002 1 step | collect retire: x-00002 is retired`, "its deploy goes on"},
+			2 x-00002 1 step | StepDone kind=collect step=retire collected=x-00002`, "its deploy goes on"},
 		{second + `
-			2 x-00002 1 step | deploy finalize: x-00002 serves all traffic`, "has ended: it is finalized"},
+			2 x-00002 1 step | StepDone kind=deploy step=finalize serving=x-00002`, "has ended: it is finalized"},
 		{second + `
-			2 x-00002 1 step | deploy failed at routes: late`, "has ended: it is finalized"},
+			2 x-00002 1 step | StepFailed kind=deploy`, "has ended: it is finalized"},
 		{second + `
-			3 x-00002 1 step | deploy queue: revision x-00002 for generation 3`, "minted twice"},
+			3 x-00002 1 step | StepDone kind=deploy step=queue`, "minted twice"},
 		{second + `
-			3 x-00001 1 step | deploy queue: revision x-00001 for generation 3`, "minted twice"},
+			3 x-00001 1 step | StepDone kind=deploy step=queue`, "minted twice"},
 		{failed + `
-			2 x-00002 2 step | deploy ready: 1 instance live for 3s
-			2 x-00002 1 step | deploy routes: x`, "attempt 1, after one of attempt 2"},
+			2 x-00002 2 step | StepDone kind=deploy step=ready
+			2 x-00002 1 step | StepDone kind=deploy step=routes`, "attempt 1, after one of attempt 2"},
 		{failed + `
-			2 x-00002 1 step | deploy ready: 1 instance live for 3s`, "goes on after it has failed"},
+			2 x-00002 1 step | StepDone kind=deploy step=ready`, "goes on after it has failed"},
 		{begun + `
-			2 x-00002 2 step | deploy ready: 1 instance live for 3s`, "attempt 1 has not failed"},
+			2 x-00002 2 step | StepDone kind=deploy step=ready`, "attempt 1 has not failed"},
 		{begun + `
-			2 x-00002 1 step | deploy failed at ready: no
-			2 x-00002 1 step | deploy ready: 1 instance live for 3s`, "is not undone"},
+			2 x-00002 1 step | StepFailed kind=deploy
+			2 x-00002 1 step | StepDone kind=deploy step=ready`, "is not undone"},
 		{begun + `
-			1 x-00002 1 step | deploy ready: 1 instance live for 3s`, "generation 1, after one of generation 2"},
+			1 x-00002 1 step | StepDone kind=deploy step=ready`, "generation 1, after one of generation 2"},
 		{second + `
-			3 - 0 desired | delete asked for by ann
-			3 x-00003 1 step | deploy queue: revision x-00003 for generation 3`, "generation 3 has deleted the service"},
+			3 - 0 desired | DeleteRequested
+			3 x-00003 1 step | StepDone kind=deploy step=queue`, "generation 3 has deleted the service"},
 		{`
-			1 x-00001 1 step | deploy queue: revision x-00001 for generation 1
-			9 x-00008 2 step | deploy ready: 1 instance live for 3s`, "x-00008 was never minted in this life"},
+			1 x-00001 1 step | StepDone kind=deploy step=queue
+			9 x-00008 2 step | StepDone kind=deploy step=ready`, "x-00008 was never minted in this life"},
 		{`
-			1 x-00002 1 step | deploy queue: revision x-00002 for generation 1
-			2 x-00001 1 step | deploy queue: revision x-00001 for generation 2`, "after revision 2"},
+			1 x-00002 1 step | StepDone kind=deploy step=queue
+			2 x-00001 1 step | StepDone kind=deploy step=queue`, "after revision 2"},
 		{`
-			9 x-00008 1 step | collect retire: x-00008 is retired`, "x-00008 was never minted in this life"},
+			9 x-00008 1 step | StepDone kind=collect step=retire collected=x-00008`, "x-00008 was never minted in this life"},
 		{`
-			1 x-00001 1 step | deploy wanders: off`, "was never minted"},
+			1 x-00001 1 step | StepDone kind=deploy step=wanders`, "was never minted"},
 		{begun + `
-			2 x-00002 1 step | deploy wanders: off`, "no such step"},
+			2 x-00002 1 step | StepDone kind=deploy step=wanders`, "no such step"},
 		{begun + `
-			2 - 0 needs-operator | needs no operator any more; settled is: x`, "was not needed"},
+			2 - 0 needs-operator | NeedsOperatorResolved`, "was not needed"},
 		{`
-			1 x-00001 1 step | something else`, "of no kind that is known"},
+			1 x-00001 1 step | SomethingElse`, "unknown reason"},
+		{`1 - 0 repair | SomethingElse`, "unknown reason"},
+		{`1 - 1 step | StepDone kind=other`, "unknown operation"},
+		{`1 - 1 routes | RoutesPublished`, "missing detail"},
+		{`1 - 1 step | StepDone kind=traffic step=record`, "missing detail"},
 	} {
 		err := historytest.Check(log(t, tc.lines))
 		if err == nil || !strings.Contains(err.Error(), tc.says) {
@@ -158,7 +170,7 @@ func TestAHistoryThatCannotBeIsRefused(t *testing.T) {
 }
 
 func TestWhatTheCommandPrintsIsRead(t *testing.T) {
-	events, err := historytest.Parse([]byte(`{"events":[{"at":"2026-01-02T03:04:05.6Z","generation":1,"revision":"x-00001","attempt":1,"kind":"step","text":"deploy ready: 1 instance live for 3s"}]}`))
+	events, err := historytest.Parse([]byte(`{"events":[{"at":"2026-01-02T03:04:05.6Z","generation":1,"revision":"x-00001","attempt":1,"kind":"step","reason":"StepDone","details":{"kind":"deploy","step":"ready"}}]}`))
 	if err != nil {
 		t.Fatal(err)
 	}
