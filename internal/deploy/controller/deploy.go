@@ -274,7 +274,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 		s = ds.op.snapshot()
 	}
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
-	rev.Value.State, rev.Value.Reason = service.RevisionServing, ""
+	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
 	c.Value = s.Record(parts, rev.Value.Name, time.Now(), ds.warm)
 	c.Value.Hosts = s.Desired.Value.HostsOf()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
@@ -293,7 +293,7 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return fmt.Errorf("revision %s is not there any more", r.Record.Subject)
 	}
 	if rev.Value.State != service.RevisionPending && rev.Value.State != service.RevisionServing {
-		rev.Value.State, rev.Value.Reason = service.RevisionPending, ""
+		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionPending, "", ""
 		if _, err := ds.op.apply(ctx, putRevision(rev)); err != nil {
 			return err
 		}
@@ -342,7 +342,7 @@ func (ds *deploySaga) endDeploy(r *saga.Run, end saga.State) {
 	if !rev.Exists() || ds.op.snapshot().Catalog.Value.Referenced(rev.Value.Name) {
 		return
 	}
-	rev.Value.State, rev.Value.Reason = service.RevisionFailed, r.Record.Error
+	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionFailed, r.Record.Error, string(r.Record.Code)
 	if end == saga.Superseded && len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
 		rev.Value.State = service.RevisionRetired
 	}

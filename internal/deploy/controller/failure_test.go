@@ -104,6 +104,9 @@ func TestDeploy_FailedReleaseSurvivesRestartsAndEdits(t *testing.T) {
 			}
 		}
 		r.staysUp("hello-00001")
+		if r.revision("hello-00002").Code == "" {
+			t.Error("the failed revision has no reason code")
+		}
 		if got := r.revision("hello-00002").State; got != service.RevisionFailed {
 			t.Errorf("revision state = %s, want failed", got)
 		}

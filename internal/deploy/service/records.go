@@ -147,6 +147,8 @@ type Revision struct {
 	Round int32 `json:"round,omitempty"`
 	// Reason says why it is in its state, for people.
 	Reason string `json:"reason,omitempty"`
+	// Code is the reason code of its failed deploy, if any.
+	Code string `json:"code,omitempty"`
 }
 
 // Slot is one place for an instance: "REVISION.INDEX" on a host. A restart is a

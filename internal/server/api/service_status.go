@@ -107,6 +107,7 @@ func revisionsTo(all []service.Revision) []*fairleadv1.RevisionStatus {
 	for _, r := range all {
 		out = append(out, &fairleadv1.RevisionStatus{
 			Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestamp(r.CreatedAt), Reason: r.Reason,
+			ReasonCode: r.Code,
 		})
 	}
 	return out
